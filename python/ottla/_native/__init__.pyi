@@ -11,6 +11,7 @@ from typing import final
 from ottla._native._commits import *
 from ottla._native._maintenance import *
 from ottla._native._messages import *
+from ottla._native._plans import *
 from ottla._native._producing import *
 from ottla._native._quorum import *
 from ottla._native._records import *

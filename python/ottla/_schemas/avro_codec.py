@@ -2,75 +2,39 @@
 
 from __future__ import annotations
 
-import io
 import json
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Container, Iterable, Mapping
 from contextlib import suppress
-from datetime import UTC, date, datetime, time, timedelta
-from decimal import Decimal
+from datetime import UTC, datetime, timedelta
 from functools import cached_property
 from typing import Any, Final
-from uuid import UUID
 
 import fastavro
-from fastavro.read import LOGICAL_READERS
-from fastavro.validation import validate
 from msgspec import UNSET
 
-from ottla._schemas.avro import bounded_reader
+from ottla._schemas.avro_plans import Reading, Writing
 from ottla._schemas.avro_types import AVRO_LOGICAL, type_of_avro
-from ottla._schemas.codec import Codec
-from ottla._schemas.types import Field, Kind, Type, decimal_of, unscaled
-from ottla._schemas.values import EPOCH, Convert, Converter, Mismatch
+from ottla._schemas.codec import Codec, Read, Write
+from ottla._schemas.plan import PLAIN, Source, reader_of
+from ottla._schemas.types import Field, Type, unscaled
+from ottla._schemas.values import EPOCH, Converter
 
-_WRITTEN: Final = {type_.kind: {"type": base, "logicalType": name} for (base, name), type_ in AVRO_LOGICAL.items()}
-"""The last entry of each kind, which has microseconds."""
-_OWN_KINDS: Final[Mapping[type, tuple[Kind, ...]]] = {
-    bytes: ("bytes",),
-    date: ("date",),
-    datetime: ("timestamp", "local-timestamp"),
-    Decimal: ("decimal",),
-    float: ("double",),
-    int: ("long",),
-    str: ("enum", "string"),
-    time: ("time",),
-    UUID: ("uuid",),
+_WRITTEN: Final = {
+    type_.kind: {"type": base, "logicalType": name}
+    for (base, name), type_ in AVRO_LOGICAL.items()
+    if "nanos" not in name
 }
-"""The branches of a union that hold a Python value unchanged."""
+"""The last entry of each kind, which has microseconds."""
 _NAME: Final = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
-_BOUNDED_DECIMAL: Final = "ottla-decimal"
-"""Replaces `decimal` for reading. Fastavro's reader has no limit on the digits, and is not thread-safe."""
-LOGICAL_READERS.update(
-    dict.fromkeys(
-        (f"bytes-{_BOUNDED_DECIMAL}", f"fixed-{_BOUNDED_DECIMAL}"),
-        lambda data, schema, _reader: decimal_of(data, (schema or {}).get("scale", 0)),
-    )
-)
 
 
-def _parse(schemas: Iterable[Any]) -> tuple[Any, dict[str, Any]]:
-    """Parse a schema after those that it references, as the field `value` of a record. Also return the named types.
-
-    Fastavro keeps referenced schemas only for a record. Wrapping a value in one does not change its encoding.
-    """
+def _parse(texts: Iterable[str]) -> tuple[Any, dict[str, Any]]:
+    """Check a schema after those that it references, and give it full names. Also return the named types."""
     named: dict[str, Any] = {}
-    *referenced, own = schemas
-    wrapped = {"type": "record", "name": "OttlaValue", "fields": [{"name": "value", "type": own}]}
     # Registries store schemas whose defaults are invalid.
-    *_, parsed = [fastavro.parse_schema(one, named, _ignore_default_error=True) for one in (*referenced, wrapped)]
+    *_, parsed = [fastavro.parse_schema(json.loads(text), named, _ignore_default_error=True) for text in texts]
     return parsed, named
-
-
-def _for_reading(avro: Any) -> Any:
-    if isinstance(avro, list):
-        return list(map(_for_reading, avro))
-    if not isinstance(avro, dict):
-        return avro
-    found = {
-        key: _for_reading(part) if key in ("type", "fields", "items", "values") else part for key, part in avro.items()
-    }
-    return found | ({"logicalType": _BOUNDED_DECIMAL} if avro.get("logicalType") == "decimal" else {})
 
 
 def check_avro(text: str) -> None:
@@ -82,86 +46,48 @@ def check_avro(text: str) -> None:
 
 
 class AvroCodec(Codec):
-    """An Avro schema. With `reader`, the text of another schema, values are resolved to that one."""
+    """An Avro schema.
+
+    A logical type is written from its Python type, or as it is stored. A missing field gets its default, or else null,
+    and other keys of a dict are ignored. `(name, value)` or a `Branch` chooses the branch of a union. Other values go
+    into the first branch that holds them unchanged, or else into the first that they can be converted to.
+
+    Args:
+        texts: The schemas that it references, and then its own.
+        reader: The text of another schema, to which values are resolved.
+        logical: The logical types that are read as Python's types, such as `date`. None: all.
+        branches: Read each value of a union as `(name, value)`, if more than one branch is not null. Otherwise, only a
+            record that has the same field names as another one names its branch, as a `Branch`.
+    """
 
     format = "AVRO"
 
-    def __init__(self, texts: Mapping[str, str], reader: str | None = None) -> None:
-        schemas = [json.loads(text) for text in texts.values()]
-        self._schema, self._named = _parse(schemas)
-        target = None if reader is None else _parse([json.loads(reader)])[0]
-        self._decode = bounded_reader(*_parse(map(_for_reading, schemas)), target, strict=True)
+    def __init__(
+        self,
+        texts: Mapping[str, str],
+        reader: str | None = None,
+        *,
+        logical: Container[str] | None = None,
+        branches: bool = False,
+    ) -> None:
+        self.texts, self._logical = texts, logical
+        self._schema, self._named = _parse(texts.values())
+        self._target = (self._schema, self._named) if reader is None else _parse([reader])
+        self.read = self._reader("all" if branches else "alike")
 
     @cached_property
     def type(self) -> Type:
-        return type_of_avro(self._schema["fields"][0]["type"], self._named)
+        return type_of_avro(self._schema, self._named)
 
-    def _read(self, payload: bytes) -> Any:
-        return self._decode(payload)["value"]
+    def reader(self, *, names_records: bool = False) -> Read:
+        return self._reader("records") if names_records else self.read
 
-    def _write(self, value: Any, is_converted: bool) -> bytes:
-        out, wrapped = io.BytesIO(), {"value": value}
-        # The writer checks little: it would store any text as true.
-        if not is_converted and not validate(wrapped, self._schema, raise_errors=False):
-            self.convert(value)  # names the field, unless it is missing
-            names = [f.name for f in self.type.fields if f.name not in value and f.default is UNSET]
-            raise ValueError(
-                f"the field {names[0]!r} is missing" if names else "a field is missing or has a wrong type"
-            )
-        fastavro.schemaless_writer(out, self._schema, wrapped)
-        return out.getvalue()
+    def _reader(self, naming: str) -> Read:
+        wanted, named = self._target
+        return reader_of("AVRO", Reading(self._named, named, self._logical, naming).node(self._schema, wanted))
 
-
-def has_union(type_: Type) -> bool:
-    return type_.kind == "union" or any(map(has_union, (*type_.parts, *(field.type for field in type_.fields))))
-
-
-class WithBranches(Converter):
-    """Converts the values of a class, and names the branch of each union in fastavro's notation, `(name, value)`.
-
-    Fastavro would take the first branch that accepts a value: `date` for a datetime, `double` for an integer, and the
-    first record with the right field names, whatever its tag.
-    """
-
-    def _build(self, type_: Type) -> Convert:
-        convert = super()._build(type_)
-        if not type_.nullable or type_.kind == "union":
-            return convert
-        name = _branch_name(type_)
-        return lambda value: None if value is None else (name, convert(value))
-
-    def _union(self, type_: Type) -> Convert:
-        branches = [(part.kind, _branch_name(part), self._build(part)) for part in type_.parts]
-
-        def convert(value: Any) -> Any:
-            own = _OWN_KINDS.get(type(value), ())
-            for _, name, branch in sorted(branches, key=lambda found: found[0] not in own):
-                with suppress(Mismatch):
-                    return name, branch(value)
-            raise TypeError
-
-        return convert
-
-    def _record(self, type_: Type) -> Convert:
-        convert = super()._record(type_)
-        required = [field.name for field in type_.fields if field.default is UNSET and not field.type.nullable]
-
-        def complete(value: Any) -> Any:
-            found = convert(value)
-            for name in required:
-                if name not in found:
-                    raise Mismatch(f"lacks the field {name!r}")
-            return found
-
-        return complete
-
-
-def _branch_name(type_: Type) -> str:
-    if type_.kind in ("record", "recursion") or _is_enum(type_):
-        return type_.name
-    if type_.kind in _WRITTEN:
-        return _WRITTEN[type_.kind]["type"]
-    return "bytes" if type_.kind == "decimal" else "string" if type_.kind == "enum" else type_.kind
+    def writer(self, prefix: bytes = b"", source: Source = PLAIN) -> Write:
+        return source.writer("AVRO", Writing(self._named, source).node(self._schema), prefix)
 
 
 def _is_enum(type_: Type) -> bool:
@@ -174,10 +100,6 @@ def to_avro(type_: Type) -> str:
 
 
 def _to_avro(type_: Type, defined: set[str], where: str, *, null_first: bool = True) -> Any:
-    if type_.kind == "union":
-        shapes = [{(f.name, f.type.kind, f.type.symbols) for f in part.fields} for part in type_.parts if part.fields]
-        if any(shapes.count(shape) > 1 for shape in shapes):
-            raise TypeError(f"{where}: two classes of this union have the same fields. Give each a Literal field")
     branches = [_branch(part, defined, where) for part in (type_.parts if type_.kind == "union" else [type_])]
     if type_.nullable:
         branches.insert(0 if null_first else len(branches), "null")
@@ -204,6 +126,8 @@ def _branch(type_: Type, defined: set[str], where: str) -> Any:
             return {"type": "bytes", "logicalType": "decimal", "precision": type_.precision, "scale": type_.scale}
         case "enum":
             return "string"
+        case "unsigned":
+            return "long"
     return _WRITTEN.get(type_.kind, type_.kind)
 
 

@@ -2,19 +2,32 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from functools import cached_property
-from typing import Any, ClassVar, Final
+from typing import Any, ClassVar, Final, Protocol
 
+from ottla._schemas.plan import PLAIN, Source
 from ottla._schemas.types import Type
 from ottla._schemas.values import Converter, from_text
 
 FORMAT_NAMES: Final = {"AVRO": "Avro", "JSON": "JSON Schema", "PROTOBUF": "Protobuf"}
+Write = Callable[[Any], bytes]
+
+
+class Read(Protocol):
+    def __call__(self, data: bytes, start: int = 0, /) -> Any:
+        """Decode the payload that begins at `start` into dicts, lists and scalars."""
 
 
 class Codec:
-    """Reads and writes the payloads of one schema. Each method raises `ValueError` for what does not fit it."""
+    """Reads and writes the payloads of one schema. Its functions raise `ValueError` for what does not fit it.
+
+    Attributes:
+        read: Decodes a payload.
+    """
 
     format: ClassVar[str]
+    read: Read
     has_connect_types = False
     """Whether `read` converts JSON values that Connect has written for its logical types."""
     has_only_types = False
@@ -38,31 +51,28 @@ class Codec:
     def convert(self) -> Converter:
         return Converter(self.type)
 
-    def read(self, payload: bytes) -> Any:
-        """Decode a payload into dicts, lists and scalars."""
-        try:
-            return self._read(payload)
-        except Exception as error:  # the libraries raise many kinds of errors for malformed data
-            raise self._mismatch("the bytes do not match their", error) from None
+    def reader(self, *, names_records: bool = False) -> Read:
+        """Return `read`. With `names_records`, each record of a union that has several is a `Branch`."""
+        return self.read
 
-    def write(self, value: Any, *, is_converted: bool = False) -> bytes:
-        """Encode a value. `is_converted` says that a `Converter` has checked it, which saves a second check."""
-        try:
-            return self._write(value, is_converted)
-        except Exception as error:
-            raise self._mismatch("the value does not match its", error) from None
+    def writer(self, prefix: bytes = b"", source: Source = PLAIN) -> Write:
+        """Return a new function that checks a value, and encodes it after `prefix`."""
+        raise NotImplementedError
+
+    @cached_property
+    def write(self) -> Write:
+        return self.writer()
 
     def write_text(self, text: bytes) -> bytes:
         """Encode a value that is given as JSON, or as plain text if the schema is a string."""
-        return self.write(self.convert(from_text(text, self.type)))
+        value = from_text(text, self.type)
+        try:
+            return self._write_parsed(value)
+        except ValueError:
+            if self.format != "JSON":
+                self.convert(value)  # names what was given, such as a misspelled field, before what is missing
+            raise
 
-    def _mismatch(self, text: str, error: Exception) -> ValueError:
-        name = FORMAT_NAMES[self.format].removesuffix(" Schema")
-        reason = "they end too early" if isinstance(error, EOFError) else str(error)[:500] or type(error).__name__
-        return ValueError(f"{text} {name} schema: {reason}")
-
-    def _read(self, payload: bytes) -> Any:
-        raise NotImplementedError
-
-    def _write(self, value: Any, is_converted: bool) -> bytes:
-        raise NotImplementedError
+    @cached_property
+    def _write_parsed(self) -> Write:
+        return self.writer(source=Source(is_text=True))

@@ -6,12 +6,14 @@ serializers can also put it into a header of the record.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-from typing import Final
+from collections.abc import Callable, Iterable, Mapping
+from typing import Any, Final, TypeVar
 
 SchemaId = int | str
 """A number, or a GUID in its usual text form."""
 ID_HEADERS: Final = ("__value_schema_id", "__key_schema_id")
+
+F = TypeVar("F", bound=Callable[[bytes], Any])
 
 
 def with_id(schema_id: int, payload: bytes) -> bytes:
@@ -26,6 +28,23 @@ def framed(data: bytes, headers: Iterable[tuple[str, bytes | None]], is_key: boo
         if name == wanted:
             found = value  # the last one counts
     return found + data if found and is_framed(found) else data
+
+
+def without_ids(headers: Any, of_key: object, of_value: object) -> Any:
+    """Drop the ids of the parts that were serialized again. Readers would prefer them to the new ones."""
+    if not (stale := [name for name, is_stale in zip(ID_HEADERS, (of_value, of_key), strict=True) if is_stale]):
+        return headers
+    return [pair for pair in (headers.items() if isinstance(headers, Mapping) else headers) if pair[0] not in stale]
+
+
+def taking_ids(deserialize: F) -> F:
+    """Mark a deserializer that needs `framed` data. Any other one gets the payload alone, as its writer intended."""
+    deserialize.__dict__["takes_schema_id"] = True
+    return deserialize
+
+
+def takes_ids(deserialize: object) -> bool:
+    return hasattr(deserialize, "takes_schema_id")
 
 
 def is_framed(data: bytes) -> bool:

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import base64
 import json
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
-from functools import cached_property
+from functools import cache, cached_property, partial
 from graphlib import TopologicalSorter
 from typing import Any, Final
 
@@ -18,10 +18,11 @@ from referencing.jsonschema import DRAFT7, specification_with
 
 from ottla._common import fast_json
 from ottla._common.expressions import BACKTRACKS_MAX, check_total_cost
-from ottla._schemas.codec import Codec
+from ottla._schemas.codec import Codec, Write
 from ottla._schemas.json_types import type_of_json_schema
+from ottla._schemas.plan import PLAIN, Source
 from ottla._schemas.types import Type, unscaled
-from ottla._schemas.values import EPOCH, Converter, from_connect, from_text, mapped
+from ottla._schemas.values import EPOCH, Converter, Mismatch, mapped
 
 DEPTH_MAX: Final = 100
 SUBSCHEMAS_MAX: Final = 20_000
@@ -176,48 +177,103 @@ class JsonCodec(Codec):
         self._validator = jsonschema_rs.validator_for(
             self._document, validate_formats=False, pattern_options=options, offline=True
         )
-        self.has_connect_types = _has_connect_types(self.type)
         self.has_only_types = bundle.has_only_types()
+        self._from_connect = _from_connect(self.type)
+        self.has_connect_types = self._from_connect is not None
+        # The number of brackets bounds the depth, and the length bounds the number of values.
+        self._small_bytes = CHECKS_MAX // self._checks[-1]
+        self.read = self._read if self.has_connect_types else self.validated
 
     @cached_property
     def type(self) -> Type:
         return type_of_json_schema(self._document)
 
-    def _validated(self, payload: bytes) -> Any:
-        value = fast_json.loads(payload)
-        # The number of brackets bounds the depth, and the length bounds the number of values.
-        depth, count = payload.count(b"{") + payload.count(b"["), len(payload)
-        if depth >= len(self._checks) or count * self._checks[depth] > CHECKS_MAX:
+    def validated(self, data: bytes, start: int = 0, /) -> Any:
+        """Like `read`, but Connect's logical types stay as they are stored."""
+        payload = data[start:]
+        try:
+            return self._checked(payload, fast_json.loads(payload))
+        except Exception as error:  # the libraries raise many kinds of errors for malformed data
+            raise _mismatch("the bytes do not match their", error) from None
+
+    def _checked(self, payload: bytes, value: Any) -> Any:
+        size, levels = len(payload), len(self._checks)
+        if size >= 2 * levels and (size > self._small_bytes or payload.count(b"{") + payload.count(b"[") >= levels):
             depth, count = _depth_and_count(value)
-            if depth >= len(self._checks):
-                raise ValueError(f"it is nested more than {len(self._checks) - 1} deep, the limit for this schema")
+            if depth >= levels:
+                raise ValueError(f"it is nested more than {levels - 1} deep, the limit for this schema")
             if count * self._checks[depth] > CHECKS_MAX:
                 raise ValueError("it has too many values to be validated with this schema")
-        if not self._validator.is_valid(value):
-            if count * self._checks[depth] > CHECKS_MAX // 100:  # an error describes each alternative that failed
-                raise ValueError("it is invalid")
+        if self._validator.is_valid(value):
+            return value
+        depth, count = _depth_and_count(value)
+        if count * self._checks[depth] <= CHECKS_MAX // 100:  # an error describes each alternative that failed
             try:
                 self._validator.validate(value)
             except jsonschema_rs.ValidationError as error:
                 path = ".".join(map(str, error.instance_path))
                 raise ValueError(f"the field {path!r}: {error.message}" if path else error.message) from None
+        raise ValueError("it is invalid")
+
+    def _read(self, data: bytes, start: int = 0, /) -> Any:
+        value = self.validated(data, start)
+        assert self._from_connect is not None
+        try:
+            return self._from_connect(value, cache(lambda: json.loads(data[start:], parse_float=Decimal)))
+        except ValueError as error:
+            raise _mismatch("the bytes do not match their", error) from None
+
+    def writer(self, prefix: bytes = b"", source: Source = PLAIN) -> Write:
+        model, checked, loads = source.model, self._checked, fast_json.loads
+        kind, encode = (model.kind, model.to_json) if model else (None, self._encode)
+
+        def write(value: Any) -> bytes:
+            if model is not None and type(value) is not kind:
+                model.check(value)
+            try:
+                payload = encode(value)
+                checked(payload, loads(payload))  # also an instance can hold anything
+            except Exception as error:
+                raise _mismatch("the value does not match its", error) from None
+            return prefix + payload
+
+        return write
+
+    def _encode(self, value: Any) -> bytes:
+        return _encode(mapped(value, self.type, _to_connect) if self.has_connect_types else value)
+
+
+def _mismatch(text: str, error: Exception) -> ValueError:
+    return ValueError(f"{text} JSON schema: {str(error)[:500] or type(error).__name__}")
+
+
+def _from_connect(type_: Type) -> Callable[[Any, Callable[[], Any]], Any] | None:
+    """Return the conversion of Connect's logical types in a value, if it has any. It changes the value in place.
+
+    Its second argument returns the same value with exact numbers, for a decimal that was parsed as a `float`.
+    """
+    if type_.is_connect:
+        convert = Converter(type_)
+        return lambda value, exact: convert(exact() if type(value) is float else value)
+    fields = {field.name: found for field in type_.fields if (found := _from_connect(field.type))}
+    element = _from_connect(type_.parts[0]) if type_.kind in ("array", "map") else None
+
+    def convert_parts(value: Any, exact: Callable[[], Any]) -> Any:
+        keys = range(len(value)) if type(value) is list else value if type(value) is dict else ()
+        for key in keys:
+            if (inner := element or fields.get(key)) and value[key] is not None:
+                try:
+                    value[key] = inner(value[key], partial(_item, exact, key))
+                except Mismatch as error:
+                    error.path[:0] = [] if element else [key]
+                    raise
         return value
 
-    def _read(self, payload: bytes) -> Any:
-        value = self._validated(payload)
-        return mapped(value, self.type, from_connect) if self.has_connect_types else value
-
-    def _write(self, value: Any, is_converted: bool) -> bytes:
-        payload = _encode(mapped(value, self.type, _to_connect) if self.has_connect_types else value)
-        self._validated(payload)
-        return payload
-
-    def write_text(self, text: bytes) -> bytes:
-        return self.write(from_text(text, self.type))
+    return convert_parts if fields or element else None
 
 
-def _has_connect_types(type_: Type) -> bool:
-    return type_.is_connect or any(map(_has_connect_types, (*type_.parts, *(field.type for field in type_.fields))))
+def _item(whole: Callable[[], Any], key: Any) -> Any:
+    return whole()[key]
 
 
 def _to_connect(given: Any, type_: Type) -> Any:

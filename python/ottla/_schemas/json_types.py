@@ -90,6 +90,8 @@ class _Translation:
             return Type("array", parts=(self.type_of(items[0], enclosing, "") if is_uniform else ANY,))
         if (logical := _of_connect(node.get("title"), node.get("connect.parameters"))) is not None:
             return logical
+        if kind == "integer" and _is_unsigned(node):
+            return Type("unsigned")
         return self._string(node, name) if kind == "string" else Type(_SCALARS[kind]) if kind in _SCALARS else ANY
 
     def _string(self, node: Mapping[str, Any], name: str) -> Type:
@@ -114,6 +116,12 @@ class _Translation:
             fields.append(Field(key, type_, default))
         name = name or re.sub(r"[^A-Za-z0-9_]", "_", str(node.get("title", "")))
         return Type("record", name=name, fields=tuple(fields))
+
+
+def _is_unsigned(node: Mapping[str, Any]) -> bool:
+    """Return whether the bounds of an integer ask for all 64 bits."""
+    low, high = node.get("minimum", -1), node.get("maximum", node.get("exclusiveMaximum", 0))
+    return bool(low >= 0 and 2**63 < high <= 2**64)
 
 
 def _combined(parts: list[Type]) -> Type:

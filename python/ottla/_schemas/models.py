@@ -5,8 +5,10 @@ from __future__ import annotations
 import datetime
 import decimal
 import json
+import re
 import uuid
-from collections.abc import Callable
+from collections.abc import Callable, Collection, Sequence
+from functools import cached_property, partial
 from importlib import import_module
 from typing import Any, Final
 
@@ -14,10 +16,16 @@ import msgspec
 from msgspec import inspect
 
 from ottla._schemas.json_types import type_of_json_schema
+from ottla._schemas.pydantic_models import PydanticType
 from ottla._schemas.types import Type
 
+DURATION: Final = "ottla.duration"
+OBJECT: Final = "ottla.object"
+"""The `connect_name` of a `timedelta` and of a `dict[str, Any]` in `Model.type`, whose kinds do not show them."""
 _DIALECT: Final = "https://json-schema.org/draft/2020-12/schema"
 _NATIVE: Final = (bytes, datetime.datetime, datetime.date, datetime.time, decimal.Decimal, uuid.UUID)
+Attributes = dict[str, str | tuple[Any]]
+"""For each field of a class, by the name that it is written with: its attribute, or a tuple with its constant value."""
 
 
 class Model:
@@ -25,7 +33,9 @@ class Model:
 
     Attributes:
         name: The name of the class.
-        to_plain: Converts an instance to dicts, lists and scalars. `from_plain` validates and converts them back.
+        is_direct: A codec may take the values from the attributes of an instance. Otherwise, `prepare` dumps it.
+        plain: Converts an object that a codec does not know to dicts, lists and scalars.
+        from_plain: Validates dicts, lists and scalars, and converts them to an instance.
         to_json: Writes an instance as JSON. `from_json` validates and reads it.
 
     Raises:
@@ -34,52 +44,83 @@ class Model:
 
     def __init__(self, kind: Any) -> None:
         self.kind, self.name = kind, str(getattr(kind, "__name__", kind))
-        self.to_plain: Callable[[Any], Any]
+        self.plain: Callable[[Any], Any] = partial(msgspec.to_builtins, builtin_types=_NATIVE, str_keys=True)
         self.from_plain: Callable[[Any], Any]
         self.to_json: Callable[[Any], bytes]
         self.from_json: Callable[[bytes], Any]
-        if hasattr(kind, "__pydantic_core_schema__"):
-            self._document = self._use_pydantic(kind)
-        else:
+        self._classes: dict[type, Attributes] = {}
+        self._pydantic = own = PydanticType(kind) if hasattr(kind, "__pydantic_core_schema__") else None
+        self.is_direct, self.parses_json = own is None or own.is_plain, own is not None and own.parses_json
+        if own is None:
             self._document = msgspec.json.schema(kind)
             _add_time_formats(inspect.type_info(kind), self._document, self._document.get("$defs", {}), set())
-            self.to_plain = lambda value: msgspec.to_builtins(value, builtin_types=_NATIVE, str_keys=True)
-            self.from_plain = lambda value: msgspec.convert(value, kind, str_keys=True)
+            _add_classes(inspect.type_info(kind), self._classes, set())
+            convert = msgspec.convert
+            self.from_plain = lambda value: convert(value, kind, str_keys=True)
             self.to_json, self.from_json = msgspec.json.Encoder().encode, msgspec.json.Decoder(kind).decode
+            return
+        self._document, self._classes = own.json_schema(), own.classes()
+        validate, to_json = own.validator.validate_python, own.serializer.to_json
+        self.plain = partial(self.plain, enc_hook=import_module("pydantic_core").to_jsonable_python)
+        self.from_plain, self.from_json = lambda value: validate(value, strict=False), own.validator.validate_json
+        self.to_json = lambda value: to_json(value, by_alias=True, warnings="error")
 
-    def _use_pydantic(self, kind: Any) -> dict[str, Any]:
-        adapter = import_module("pydantic").TypeAdapter(kind)
-        generator: Any = import_module("pydantic.json_schema").GenerateJsonSchema
-        jsonable = import_module("pydantic_core").to_jsonable_python
+    def prepare(self, value: Any) -> Any:
+        """Check an instance, and apply the serializers of its class, if it has any."""
+        self.check(value)
+        if self._pydantic is None or self.is_direct:
+            return value
+        return self._pydantic.serializer.to_python(value, by_alias=True, warnings="error")
 
-        def decimal_schema(_: Any, schema: Any) -> dict[str, Any]:
-            precision, scale = schema.get("max_digits") or 38, schema.get("decimal_places")
-            limits = {"precision": precision, "scale": min(9, precision) if scale is None else scale}
-            return {"type": "string", "format": "decimal"} | limits
+    def classes_of(self, name: str, fields: Collection[str]) -> list[type]:
+        """Return the classes that a record of `type` can stand for. A name is qualified if several classes have it."""
+        alike = [cls for cls, attributes in self._classes.items() if attributes.keys() == set(fields)]
+        names = {cls: map(_letters, (cls.__name__, cls.__module__ + cls.__qualname__)) for cls in alike}
+        return [cls for cls in alike if _letters(name) in names[cls]] or alike
 
-        def datetime_schema(_: Any, schema: Any) -> dict[str, Any]:
-            return {"type": "string", "format": "local-" * (schema.get("tz_constraint") == "naive") + "date-time"}
+    def attributes(self, name: str, fields: Sequence[str]) -> dict[type, tuple[Any, ...]]:
+        """Return the `Attributes` of a record in the order of its fields, by class."""
+        return {cls: tuple(map(self._classes[cls].get, fields)) for cls in self.classes_of(name, fields)}
 
-        def to_plain(value: Any) -> Any:
-            dumped = adapter.dump_python(value, by_alias=True, warnings="error")
-            return msgspec.to_builtins(dumped, builtin_types=_NATIVE, str_keys=True, enc_hook=jsonable)
+    def fields(self, classes: Collection[type], value: Any) -> Any:
+        """Return the fields of an object of another class than these. pydantic writes a subclass as its base."""
+        if self._pydantic is None:
+            return self.plain(value)
+        own = self._classes[next(cls for cls in classes if isinstance(value, cls))]
+        return {name: getattr(value, str(attribute)) for name, attribute in own.items()}
 
-        self.to_plain, self.from_plain = to_plain, lambda value: adapter.validate_python(value, strict=False)
-        self.to_json = lambda value: adapter.dump_json(value, by_alias=True, warnings="error")
-        self.from_json = adapter.validate_json
-        precise = type(
-            "Generator", (generator,), {"decimal_schema": decimal_schema, "datetime_schema": datetime_schema}
-        )
-        return dict(adapter.json_schema(mode="serialization", schema_generator=precise))
+    def validator_of(self, record: Type) -> Callable[[Any], Any] | None:
+        """Return `from_plain` for one class of a union. msgspec needs none, because its unions have tags."""
+        classes = self.classes_of(record.name, [field.name for field in record.fields])
+        if self._pydantic is None or len(classes) != 1:
+            return None
+        return partial(PydanticType(classes[0]).validator.validate_python, strict=False)
+
+    def check_unions(self, *, names_branches: bool) -> None:
+        """Raise `TypeError` if the class of a value in a union would be lost."""
+
+        def check(type_: Type, where: str) -> None:
+            shapes = [{(f.name, f.type.kind, f.type.symbols) for f in part.fields} for part in type_.parts]
+            for part, shape in zip(type_.parts, shapes, strict=True):
+                is_known = len(self.classes_of(part.name, [field.name for field in part.fields])) == 1
+                if shape and shapes.count(shape) > 1 and not (names_branches and self.is_direct and is_known):
+                    raise TypeError(
+                        f"{where}: two classes of this union have the same fields. Give each a Literal field"
+                    )
+                check(part, where)
+            for field in type_.fields:
+                check(field.type, f"{type_.name}.{field.name}")
+
+        check(self.type, self.name)
 
     def check(self, value: Any) -> None:
         """Raise `TypeError` unless the value is an instance."""
         if isinstance(self.kind, type) and not isinstance(value, dict if issubclass(self.kind, dict) else self.kind):
             raise TypeError(f"{self.name} expected, got {type(value).__name__}")
 
-    @property
+    @cached_property
     def type(self) -> Type:
-        return type_of_json_schema(self._document, has_binary=True)
+        return type_of_json_schema(json.loads(json.dumps(self._document), object_hook=_marked), has_binary=True)
 
     def json_schema(self) -> str:
         """Return the text of the JSON Schema.
@@ -97,6 +138,36 @@ class Model:
             if "properties" in node:
                 node.setdefault("additionalProperties", False)
         return json.dumps({"$schema": _DIALECT} | root | ({"$defs": definitions} if definitions else {}))
+
+
+def _letters(name: str) -> str:
+    return re.sub(r"[^A-Za-z0-9]", "", name)
+
+
+def _marked(node: dict[str, Any]) -> dict[str, Any]:
+    """Give a schema the title `DURATION` or `OBJECT`. Its inner schemas have theirs already."""
+    branches = [one for one in node["anyOf"] if one != {"type": "null"}] if type(node.get("anyOf")) is list else []
+    if len(branches) == 1 and branches[0].get("title") in (DURATION, OBJECT):
+        return node | {"title": branches[0]["title"]}
+    if (
+        node.get("type") == "object"
+        and "properties" not in node
+        and node.get("additionalProperties") in (None, True, {})
+    ):
+        return node | {"title": OBJECT}
+    return node | {"title": DURATION} if node.get("format") == "duration" else node
+
+
+def _add_classes(info: Any, classes: dict[type, Attributes], seen: set[int]) -> None:
+    if id(info) in seen:
+        return
+    seen.add(id(info))
+    if isinstance(info, inspect.StructType | inspect.DataclassType):
+        tag = {info.tag_field: (info.tag,)} if isinstance(info, inspect.StructType) and info.tag_field else {}
+        classes[getattr(info.cls, "__origin__", info.cls)] = {f.encode_name: f.name for f in info.fields} | tag
+    inner = [getattr(info, name) for name in ("type", "item_type", "value_type") if hasattr(info, name)]
+    for part in (*inner, *(part for name in ("types", "item_types", "fields") for part in getattr(info, name, ()))):
+        _add_classes(part, classes, seen)
 
 
 def _add_time_formats(info: inspect.Type, node: Any, definitions: dict[str, Any], seen: set[tuple[str, Any]]) -> None:

@@ -12,7 +12,7 @@ from google.protobuf.message import DecodeError
 
 from ottla._schemas.protobuf_imports import with_imports
 from ottla._schemas.protobuf_types import DATE, DECIMAL, TIME, TIMESTAMP, is_map
-from ottla._schemas.types import decimal_of, unscaled
+from ottla._schemas.types import decimal_of
 
 Readers = Mapping[str, Callable[[Any], Any]]
 LOGICAL_READERS: Final[Readers] = {
@@ -162,54 +162,3 @@ class MessageReader:
             return read(value)
         except (ValueError, OverflowError, AttributeError, TypeError) as error:
             raise ValueError(f"the field {field.name!r} is not a valid date, time or decimal: {error}") from None
-
-
-def fill(message: Any, value: Any) -> None:
-    """Set a message's fields from a value in the form that `MessageReader` returns. Null leaves a field unset."""
-    message.SetInParent()
-    described = message.DESCRIPTOR
-    if described.full_name == TIMESTAMP:
-        message.FromDatetime(value)
-    elif described.full_name == DECIMAL:
-        message.scale = -value.as_tuple().exponent
-        message.value, message.precision = unscaled(value, message.scale), len(value.as_tuple().digits)
-    elif described.full_name == DATE:
-        message.year, message.month, message.day = value.year, value.month, value.day
-    elif described.full_name == TIME:
-        message.hours, message.minutes, message.seconds = value.hour, value.minute, value.second
-        message.nanos = value.microsecond * 1000
-    else:
-        chosen: dict[str, str] = {}
-        for name, part in value.items():
-            if part is not None:
-                field = described.fields_by_name[name]
-                if (oneof := field.containing_oneof) is not None and chosen.setdefault(oneof.name, name) != name:
-                    raise ValueError(f"only one of the fields {chosen[oneof.name]!r} and {name!r} may be set")
-                _set(message, field, part)
-
-
-def _set(message: Any, field: Any, value: Any) -> None:
-    target = getattr(message, field.name)
-    if is_map(field):
-        key_field, entry = (field.message_type.fields_by_name[name] for name in ("key", "value"))
-        for text, part in value.items():
-            key = text
-            if key_field.type != key_field.TYPE_STRING:
-                key = {"true": True, "false": False}[text] if key_field.type == key_field.TYPE_BOOL else int(text)
-            if entry.message_type is None:
-                target[key] = _scalar(entry, part)
-            else:
-                fill(target[key], part)
-    elif field.is_repeated and field.message_type is None:
-        target.extend([_scalar(field, part) for part in value])
-    elif field.is_repeated:
-        for part in value:
-            fill(target.add(), part)
-    elif field.message_type is None:
-        setattr(message, field.name, _scalar(field, value))
-    else:
-        fill(target, value)
-
-
-def _scalar(field: Any, value: Any) -> Any:
-    return value if field.enum_type is None else field.enum_type.values_by_name[value].number

@@ -4,20 +4,24 @@ from __future__ import annotations
 
 import base64
 import re
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from functools import cached_property
 from typing import Any, Final
 
-from google.protobuf import descriptor_pb2, message_factory
+from google.protobuf import descriptor_pb2
 
 from ottla._schemas import protobuf_types
-from ottla._schemas.codec import Codec
-from ottla._schemas.protobuf import MessageReader, fill, pool_of, read_indexes, write_indexes
+from ottla._schemas.codec import Codec, Read, Write
+from ottla._schemas.models import OBJECT
+from ottla._schemas.plan import PLAIN, Source, reader_of
+from ottla._schemas.protobuf import pool_of, read_indexes
 from ottla._schemas.protobuf_imports import META
+from ottla._schemas.protobuf_plans import Reading, Writing
 from ottla._schemas.protobuf_types import MESSAGES, SCALARS, type_of_message
-from ottla._schemas.types import Type, unscaled
-from ottla._schemas.values import Convert, Converter
+from ottla._schemas.types import Type
 
+READERS_MAX: Final = 100
+"""The limit for the message types of one file whose plans are kept."""
 _FIELD: Final = descriptor_pb2.FieldDescriptorProto
 _WRITTEN: Final = {kind: names.split()[0] for kind, names in SCALARS.items()} | dict.fromkeys(
     ("enum", "uuid", "local-timestamp"), "STRING"
@@ -26,13 +30,34 @@ _NAME: Final = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
 
 
 class ProtobufCodec(Codec):
-    """A `.proto` file. Values are written as its first message."""
+    """A `.proto` file. A payload begins with the position of its message type. Values are written as the first one.
+
+    Args:
+        texts: Base64 descriptors by name, in dependency order, with the main file last.
+    """
 
     format = "PROTOBUF"
 
     def __init__(self, texts: Mapping[str, str]) -> None:
-        self._reader = MessageReader(texts)
+        files = [descriptor_pb2.FileDescriptorProto.FromString(base64.b64decode(text)) for text in texts.values()]
+        for name, file in zip(texts, files, strict=True):
+            file.name = name or file.name or "default"
+        self._pool = pool_of(files)
+        described = self._pool.FindFileByName(files[-1].name).message_types_by_name
+        self._messages = [described[message.name] for message in files[-1].message_type]
         self._types: dict[tuple[int, ...], Type] = {}
+        self._readers: dict[tuple[int, ...], Read] = {}
+        self.read = self._read
+
+    def message_type(self, path: Sequence[int]) -> Any:
+        """Return the descriptor at a position in the file, or raise `ValueError`."""
+        try:
+            found = self._messages[path[0]]
+            for index in path[1:]:
+                found = list(found.nested_types)[index]
+        except (IndexError, OverflowError):
+            raise ValueError(f"the Protobuf schema has no message at the index {list(path)}") from None
+        return found
 
     @cached_property
     def type(self) -> Type:
@@ -41,39 +66,31 @@ class ProtobufCodec(Codec):
     @cached_property
     def types(self) -> tuple[Type, ...]:
         """The messages at the top level of the file."""
-        count = len(self._reader.message_type((0,)).file.message_types_by_name)
-        return tuple(self.type_of(write_indexes((at,))) for at in range(min(count, 100)))
+        return tuple(self.type_at((at,)) for at in range(min(len(self._messages), 100)))
 
     def type_of(self, payload: bytes) -> Type:
-        path, _ = read_indexes(payload)
+        return self.type_at(read_indexes(payload)[0])
+
+    def type_at(self, path: tuple[int, ...]) -> Type:
         if path not in self._types:
-            self._types[path] = type_of_message(self._reader.message_type(path))
+            self._types[path] = type_of_message(self.message_type(path))
         return self._types[path]
 
-    def _read(self, payload: bytes) -> Any:
-        return self._reader.read(payload)[1]
+    def message_reader(self, path: tuple[int, ...]) -> Read:
+        """Return the reader for the messages of one type, without their position."""
+        if (read := self._readers.get(path)) is None:
+            if len(self._readers) >= READERS_MAX:
+                self._readers.clear()
+            read = self._readers[path] = reader_of("PROTOBUF", Reading().message(self.message_type(path)))
+        return read
 
-    def _write(self, value: Any, is_converted: bool) -> bytes:
-        message = message_factory.GetMessageClass(self._reader.message_type((0,)))()
-        fill(message, value if is_converted else self.convert(value))
-        return b"\0" + bytes(message.SerializeToString())
+    def _read(self, data: bytes, start: int = 0, /) -> Any:
+        path, size = read_indexes(data[start : start + 200])
+        return self.message_reader(path)(data, start + size)
 
-
-class AsWritten(Converter):
-    """Converts the values of a class to those of its message, which has text for the kinds that Protobuf lacks."""
-
-    def _not_null(self, type_: Type) -> Convert:
-        convert = super()._not_null(type_)
-        if type_.kind == "decimal":  # a value with more places than its field declares would not fit its column
-
-            def within_scale(value: Any) -> Any:
-                unscaled(number := convert(value), type_.scale)
-                return number
-
-            return within_scale
-        if type_.kind == "local-timestamp":
-            return lambda value: convert(value).isoformat()
-        return (lambda value: str(convert(value))) if type_.kind == "uuid" else convert
+    def writer(self, prefix: bytes = b"", source: Source = PLAIN) -> Write:
+        root = Writing(source).message(self.message_type((0,)), source.model.type if source.model else None)
+        return source.writer("PROTOBUF", root, prefix + b"\0")
 
 
 def to_protobuf(type_: Type) -> str:
@@ -110,7 +127,7 @@ def _add_message(file: Any, record: Type, imports: set[str]) -> None:
                 entry.options.map_entry = True
                 entry.field.add(name="key", number=1, label=_FIELD.LABEL_OPTIONAL, type=_FIELD.TYPE_STRING)
                 made = entry.field.add(name="value", number=2, label=_FIELD.LABEL_OPTIONAL)
-            if (type_ := type_.parts[0]).nullable:
+            if (type_ := type_.parts[0]).nullable and type_.kind != "any":
                 raise TypeError(f"{where}: Protobuf has no null in lists and dicts")
         elif type_.nullable and type_.kind in _WRITTEN:
             made.proto3_optional, made.oneof_index = True, len(message.oneof_decl)
@@ -126,5 +143,9 @@ def _add_message(file: Any, record: Type, imports: set[str]) -> None:
         elif type_.kind in ("record", "recursion"):
             made.type, made.type_name = _FIELD.TYPE_MESSAGE, f".{type_.name}"
             _add_message(file, type_, imports)
+        elif type_.kind == "any":
+            name = "Struct" if type_.connect_name == OBJECT else "Value"
+            made.type, made.type_name = _FIELD.TYPE_MESSAGE, f".google.protobuf.{name}"
+            imports.add("google/protobuf/struct.proto")
         else:
-            raise TypeError(f"{where}: Protobuf has no untyped values, unions or nested lists. Use json_schema")
+            raise TypeError(f"{where}: Protobuf has no unions or nested lists. Use json_schema")

@@ -21,6 +21,17 @@ DATE: Final = "google.type.Date"
 TIME: Final = "google.type.TimeOfDay"
 TIMESTAMP: Final = "google.protobuf.Timestamp"
 _FIELD: Final = descriptor_pb2.FieldDescriptorProto
+JSON_MESSAGES: Final = {
+    "google.protobuf.Struct": "fields",
+    "google.protobuf.ListValue": "values",
+    "google.protobuf.Value": "",
+}
+"""The messages that stand for JSON values, and the field that holds the value."""
+WRAPPERS: Final = frozenset(
+    f"google.protobuf.{name}Value"
+    for name in ("Bool", "Bytes", "Double", "Float", "Int32", "Int64", "String", "UInt32", "UInt64")
+)
+"""The messages that stand for a scalar that may be null."""
 SCALARS: Final[Mapping[Kind, str]] = {
     "boolean": "BOOL",
     "bytes": "BYTES",
@@ -123,6 +134,10 @@ def _element(field: Any, expansion: Expansion, enclosing: tuple[str, ...]) -> Ty
         params = params_of(field.GetOptions())
         precision = int(params.get("precision", 38)) if "scale" in params else 0
         return Type("decimal", precision=precision, scale=int(params.get("scale", 0)), wire="message")
+    if field.message_type.full_name in JSON_MESSAGES:
+        return ANY
+    if field.message_type.full_name in WRAPPERS:
+        return replace(_TYPES[field.message_type.fields[0].type], wire="wrapper")
     if field.message_type.full_name in _LOGICAL:
         return Type(_LOGICAL[field.message_type.full_name], wire="message")
     found = _record(field.message_type, expansion, enclosing)

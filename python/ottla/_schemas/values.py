@@ -38,9 +38,24 @@ class Mismatch(ValueError):
         return f"the field {'.'.join(self.path)!r} {self.args[0]}" if self.path else f"the value {self.args[0]}"
 
 
+class Branch(dict[str, Any]):
+    """A record in a union, which its fields do not tell from another. `name` is the full name of its type."""
+
+    name: str
+
+    @classmethod
+    def of(cls, name: str, fields: Mapping[str, Any]) -> Branch:
+        made = cls(fields)
+        made.name = name
+        return made
+
+
 def to_json(value: Any) -> bytes:
-    """Write a decoded value as JSON: times in ISO 8601, bytes in Base64, and NaN as null. May raise `ValueError`."""
-    left, stack = EXPANDED_BYTES_MAX, [value]
+    """Write a decoded value as JSON: times in ISO 8601, bytes in Base64, and NaN as null. May raise `ValueError`.
+
+    A `Branch` becomes `{name: fields}`, as in Avro's JSON encoding.
+    """
+    left, stack, has_branches = EXPANDED_BYTES_MAX, [value], False
     while stack:
         part = stack.pop()
         left -= 4
@@ -51,10 +66,13 @@ def to_json(value: Any) -> bytes:
             stack += part.values()
         elif type(part) is list:
             stack += part
+        elif type(part) is Branch:
+            stack += part.name, dict(part)
+            has_branches = True
         if left < 0:
             raise ValueError(f"the value has more than {EXPANDED_BYTES_MAX} bytes as JSON")
     try:
-        return _encode(value)
+        return _encode(_with_text_keys(value) if has_branches else value)
     except TypeError:  # Protobuf allows booleans as the keys of a map
         return _encode(_with_text_keys(value))
     except RecursionError:
@@ -62,6 +80,8 @@ def to_json(value: Any) -> bytes:
 
 
 def _with_text_keys(value: Any) -> Any:
+    if type(value) is Branch:
+        return {value.name: _with_text_keys(dict(value))}
     if isinstance(value, dict):
         return {_key_text(key): _with_text_keys(part) for key, part in value.items()}
     return list(map(_with_text_keys, value)) if isinstance(value, list) else value

@@ -13,7 +13,7 @@ import anyio
 import typer
 
 from ottla._common.extras import MissingExtra
-from ottla._schemas.framing import is_framed
+from ottla._schemas.framing import is_framed, taking_ids
 from ottla._schemas.subjects import subject_for
 from ottla.cli.clients import REACH_TIMEOUT_MS, explain_missing_topic, find_topic, reach
 from ottla.cli.completion import complete_groups, complete_topics
@@ -148,12 +148,14 @@ def _deserializers(schemas: Schemas, topic: str, *, keys: bool) -> dict[str, Any
 
     subject = subject_for(topic)
 
+    @taking_ids
     def of_value(data: bytes) -> bytes:
         if not is_framed(data) and not schemas.cached((subject,), lambda: schemas.latest_id(subject) is not None):
             return data
         value = schemas.read(data)
         return value.encode(errors="replace") if isinstance(value, str) else _Json(to_json(value))
 
+    @taking_ids
     def of_key(data: bytes) -> bytes:
         text = schemas.key_text(data)
         return data if text is data else text if isinstance(schemas.read(data), str) else _Json(text)

@@ -8,12 +8,18 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any
 
-from ottla._schemas.codec import Codec
-from ottla._schemas.framing import split_id, with_id
-from ottla._schemas.lookup import Schemas
+from ottla._schemas.adapters import adapter_of
+from ottla._schemas.codec import Codec, Write
+from ottla._schemas.framing import split_id, taking_ids, with_id
+from ottla._schemas.lookup import CACHED_MAX, Schemas
 from ottla._schemas.models import Model
+from ottla._schemas.plan import PLAIN, Source
 
-Write = Callable[[Codec, Any], bytes]
+Writer = Callable[[Codec, bytes], Write]
+"""Returns the function that writes with a schema, after the prefix with its id."""
+Deserialize = Callable[[bytes], Any]
+Reader = Callable[[Any, tuple[int, ...], int], Deserialize]
+"""Returns the function that reads with a schema. It gets the position of a Protobuf message type, and of the value."""
 Register = Callable[[str], int]
 """Returns the id of the serde's schema in a subject. Blocking."""
 
@@ -22,26 +28,27 @@ class Serializer:
     """Writes with one schema. Its subject is given, or follows from the topic, or else is the name of the class."""
 
     def __init__(
-        self, schemas: Schemas, subject: str | None, name: str | None, register: Register | None, write: Write
+        self, schemas: Schemas, subject: str | None, name: str | None, register: Register | None, writer: Writer
     ) -> None:
-        self.schemas, self.subject, self._name, self._register, self._write = schemas, subject, name, register, write
+        self.schemas, self.subject, self._name, self._register = schemas, subject, name, register
+        self._writer, self._writers = writer, dict[str, Write]()
 
     def __call__(self, value: Any) -> bytes:
         if (subject := self.subject or self._name) is None:
             raise ValueError('writing without a topic needs a subject, such as subject="orders-value"')
-        return self._to_subject(subject, value)
+        return (self._writers.get(subject) or self._to(subject))(value)
 
     def for_topic(self, default_subject: str, value: Any) -> bytes:
         """Serialize for a producer or a sink, which passes `TOPIC-key` or `TOPIC-value`."""
-        return self._to_subject(self.subject or default_subject, value)
+        return (self._writers.get(default_subject) or self._to(default_subject))(value)
 
-    def _to_subject(self, subject: str, value: Any) -> bytes:
-        prefix, codec = self.schemas.cached((subject,), partial(self._find, subject))
-        return prefix + self._write(codec, value)
+    def _to(self, default_subject: str) -> Write:
+        subject = self.subject or default_subject
+        return _kept(self._writers, default_subject, self.schemas.cached((subject,), partial(self._find, subject)))
 
-    def _find(self, subject: str) -> tuple[bytes, Codec]:
+    def _find(self, subject: str) -> Write:
         schema_id = self.schema_id(subject)
-        return with_id(schema_id, b""), self.schemas.codec(schema_id)
+        return self._writer(self.schemas.codec(schema_id), with_id(schema_id, b""))
 
     def schema_id(self, subject: str) -> int:
         """Return the id with which it writes to a subject. Blocking and uncached."""
@@ -50,6 +57,33 @@ class Serializer:
 
 
 Functions = tuple[Serializer, Callable[[bytes], Any]]
+
+
+def _kept(cache: dict[Any, Any], key: Any, function: Any) -> Any:
+    if len(cache) >= CACHED_MAX:
+        cache.clear()
+    cache[key] = function
+    return function
+
+
+def _deserializer(schemas: Schemas, reader: Reader) -> Deserialize:
+    """Return a function that finds the reader for data by its prefix: the id, and the position of a message type."""
+    readers: dict[bytes, Deserialize] = {}
+    size = 5  # of the last prefix. It is only a guess, and no prefix begins with another one
+
+    def find(data: bytes) -> Deserialize:
+        nonlocal size
+        schema_id, payload = split_id(data)
+        codec, path, start = schemas.codec(schema_id), (), len(data) - len(payload)
+        if codec.format == "PROTOBUF":
+            from ottla._schemas.protobuf import read_indexes
+
+            path, length = read_indexes(payload)
+            start += length
+        size = start
+        return readers.get(data[:start]) or _kept(readers, data[:start], reader(codec, path, start))
+
+    return taking_ids(lambda data: (readers.get(data[:size]) or find(data))(data))
 
 
 def is_class(schema: Any) -> bool:
@@ -67,50 +101,51 @@ def functions(schemas: Schemas, kind: str, schema: Any, subject: str | None, aut
     def registering(text: str) -> Register:
         return lambda name: schemas.run(schemas.registry().schema_id(name, text, kind, register=auto_register))
 
+    def writer(source: Source) -> Writer:
+        return lambda codec, prefix: codec.writer(prefix, source)
+
     if not is_class(schema):
         register = None if (text := text_of(schema)) is None else registering(text)
-        return Serializer(schemas, subject, None, register, Codec.write), schemas.read
+        return Serializer(schemas, subject, None, register, writer(PLAIN)), _deserializer(schemas, _plain_reader)
     if kind == "PROTOBUF" and hasattr(schema, "DESCRIPTOR"):
         return _generated(schemas, schema, subject, auto_register)
     model = Model(schema)
-    text, write = _WRITERS[kind](model)
-
-    def checked(codec: Codec, value: Any) -> bytes:
-        model.check(value)
-        return write(codec, value)
-
-    def deserialize(data: bytes) -> Any:
-        value = schemas.read(data)
-        if kind == "JSON" and not schemas.codec(split_id(data)[0]).has_connect_types:
-            return model.from_json(split_id(data)[1])
-        return model.from_plain(value)
-
-    return Serializer(schemas, subject, model.name, registering(text), checked), deserialize
+    serializer = Serializer(schemas, subject, model.name, registering(_text(model, kind)), writer(Source(model)))
+    return serializer, _deserializer(schemas, partial(_class_reader, model))
 
 
-def _avro(model: Model) -> tuple[str, Write]:
-    from ottla._schemas.avro_codec import WithBranches, has_union, to_avro
+def _text(model: Model, kind: str) -> str:
+    model.check_unions(names_branches=kind == "AVRO")
+    if kind == "AVRO":
+        from ottla._schemas.avro_codec import to_avro
 
-    text, convert = to_avro(model.type), WithBranches(model.type) if has_union(model.type) else None
-    return text, lambda codec, value: codec.write((convert or codec.convert)(model.to_plain(value)), is_converted=True)
+        return to_avro(model.type)
+    if kind == "PROTOBUF":
+        from ottla._schemas.protobuf_codec import to_protobuf
 
-
-def _protobuf(model: Model) -> tuple[str, Write]:
-    from ottla._schemas.protobuf_codec import AsWritten, to_protobuf
-
-    convert = AsWritten(model.type)
-    return to_protobuf(model.type), lambda codec, value: codec.write(convert(model.to_plain(value)), is_converted=True)
-
-
-def _json(model: Model) -> tuple[str, Write]:
-    def write(codec: Codec, value: Any) -> bytes:
-        codec.read(payload := model.to_json(value))  # a dataclass or a Struct has not validated its fields
-        return payload
-
-    return model.json_schema(), write
+        return to_protobuf(model.type)
+    return model.json_schema()
 
 
-_WRITERS = {"AVRO": _avro, "PROTOBUF": _protobuf, "JSON": _json}
+def _plain_reader(codec: Any, path: tuple[int, ...], start: int) -> Deserialize:
+    read = codec.message_reader(path) if path else codec.read
+    return lambda data: read(data, start)
+
+
+def _class_reader(model: Model, codec: Any, path: tuple[int, ...], start: int) -> Deserialize:
+    read = codec.message_reader(path) if path else codec.reader(names_records=True)
+    adapt = adapter_of(codec.type_at(path) if path else codec.type, model, codec.format)
+    from_plain, from_json = model.from_plain, model.from_json
+    if adapt is not None:
+        return lambda data: from_plain(adapt(read(data, start)))
+    if codec.format != "JSON" or codec.has_connect_types:
+        return lambda data: from_plain(read(data, start))
+
+    def read_json(data: bytes) -> Any:
+        read(payload := data[start:])
+        return from_json(payload)
+
+    return read_json
 
 
 def _generated(schemas: Schemas, kind: Any, subject: str | None, auto_register: bool) -> Functions:
@@ -118,7 +153,7 @@ def _generated(schemas: Schemas, kind: Any, subject: str | None, auto_register: 
     from google.protobuf.descriptor_pb2 import FileDescriptorProto
     from google.protobuf.message import DecodeError
 
-    from ottla._schemas.protobuf import read_indexes, write_indexes
+    from ottla._schemas.protobuf import write_indexes
     from ottla._schemas.protobuf_imports import built_in
 
     def register(file: Any, name: str, *, needs_version: bool = False) -> tuple[int, int | None]:
@@ -139,19 +174,25 @@ def _generated(schemas: Schemas, kind: Any, subject: str | None, auto_register: 
     names = [one.name for one in FileDescriptorProto.FromString(described.file.serialized_pb).message_type]
     indexes = write_indexes([names.index(described.name), *path])
 
-    def write(_: Codec, value: Any) -> bytes:
+    def write(prefix: bytes, value: Any) -> bytes:
         if not isinstance(value, kind):
             raise TypeError(f"{kind.__name__} expected, got {type(value).__name__}")
-        return indexes + bytes(value.SerializeToString())
+        return prefix + bytes(value.SerializeToString())
 
-    def deserialize(data: bytes) -> Any:
-        schema_id, payload = split_id(data)
-        if (written := schemas.codec(schema_id).type_of(payload).name) != kind.DESCRIPTOR.full_name:
-            raise ValueError(f"the record holds the message {written}, not {kind.DESCRIPTOR.full_name}")
+    def read(start: int, data: bytes) -> Any:
         try:
-            return kind.FromString(payload[read_indexes(payload)[1] :])
+            return kind.FromString(data[start:])
         except DecodeError as error:
             raise ValueError(f"the bytes do not match their Protobuf schema: {error}") from None
 
+    def reader(codec: Any, path: tuple[int, ...], start: int) -> Deserialize:
+        if (written := codec.message_type(path).full_name) != name:
+            raise ValueError(f"the record holds the message {written}, not {name}")
+        return partial(read, start)
+
+    def writer(_: Codec, prefix: bytes) -> Write:
+        return partial(write, prefix + indexes)
+
     name = kind.DESCRIPTOR.full_name
-    return Serializer(schemas, subject, name, lambda subject: register(described.file, subject)[0], write), deserialize
+    serializer = Serializer(schemas, subject, name, lambda subject: register(described.file, subject)[0], writer)
+    return serializer, _deserializer(schemas, reader)

@@ -94,15 +94,20 @@ def msgspec(kind: type[T], *, format: Literal["json", "msgpack"] = "json") -> Se
 
 
 def pydantic(kind: type[T]) -> Serde[T]:
-    """Return a JSON serde for a model or any other type that pydantic validates. Fields use their aliases.
+    """Return a JSON serde for a model or any other type that pydantic validates.
 
+    A field is written under its `serialization_alias` or `alias`, and is read under that name or its other aliases.
     It writes plain JSON. `json_schema`, `avro` and `protobuf` also register the model's schema.
 
     Raises:
         ModuleNotFoundError: pydantic is not installed.
     """
-    adapter = _library("pydantic").TypeAdapter(kind)
-    return Serde(lambda value: adapter.dump_json(value, by_alias=True, warnings="error"), adapter.validate_json)
+    from ottla._schemas.pydantic_models import PydanticType
+
+    _library("pydantic")
+    own = PydanticType(kind)
+    to_json = own.serializer.to_json
+    return Serde(lambda value: to_json(value, by_alias=True, warnings="error"), own.validator.validate_json)
 
 
 @overload

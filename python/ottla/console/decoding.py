@@ -9,7 +9,7 @@ import anyio
 from anyio import to_thread
 
 from ottla._common.extras import MissingExtra
-from ottla._schemas.framing import is_framed
+from ottla._schemas.framing import SchemaId, framed, is_framed, split_id
 from ottla._schemas.lookup import Schemas
 from ottla._schemas.pending import DEFERS, RegistryUnavailable, SchemaPending
 from ottla._schemas.values import to_text
@@ -30,29 +30,35 @@ class Decoder:
 
     Attributes:
         problem: Why the last record's value was not decoded, if it was not.
+        schema_id: The schema of that value, if it was decoded.
     """
 
     def __init__(self, schemas: Schemas | None) -> None:
         self._schemas, self._wait_s = schemas, REGISTRY_WAIT_S
         self._outage = f"the schema registry did not respond within {REGISTRY_WAIT_S:g} s"
         self.problem: str | None = None
+        self.schema_id: SchemaId | None = None
 
     async def decode(self, record: ConsumerRecord, search: anyio.CancelScope | None = None) -> ConsumerRecord:
         """Return the record with JSON in place of what the registry can decode. A wait extends `search`."""
-        key, value, schemas, self.problem = record.raw_key, record.raw_value, self._schemas, None
-        if value is not None and is_framed(value):
+        key, value, schemas = record.raw_key, record.raw_value, self._schemas
+        self.problem = self.schema_id = None
+        if value is not None and is_framed(data := framed(value, record.headers)):
             if schemas is None:
                 self.problem = "it may need a schema registry: start the console with --registry"
             elif len(value) > DECODED_BYTES_MAX:
                 self.problem = f"the console decodes at most {DECODED_BYTES_MAX} bytes: use ottla consume"
             else:
                 try:
-                    value = await self._call(lambda data: to_text(schemas.read(data)), value, search)
+                    value = await self._call(lambda whole: to_text(schemas.read(whole)), data, search)
+                    self.schema_id = split_id(data[:17])[0]
                 except (ValueError, RegistryUnavailable, MissingExtra) as error:
                     self.problem = str(error)
-        if schemas is not None and key is not None and is_framed(key) and len(key) <= DECODED_BYTES_MAX:
+        data = b"" if key is None else framed(key, record.headers, is_key=True)
+        if schemas is not None and is_framed(data) and len(data) <= DECODED_BYTES_MAX:
             try:
-                key = await self._call(schemas.key_text, key, search)
+                text = await self._call(schemas.key_text, data, search)
+                key = key if text is data else text
             except (RegistryUnavailable, MissingExtra) as error:
                 self.problem = self.problem or str(error)
         return record.decoded(key, value)

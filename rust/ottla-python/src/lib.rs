@@ -2,6 +2,7 @@
 #![allow(missing_docs)] // the documentation of every item is in the stubs in python/ottla/_native/
 
 mod buffers;
+mod codec;
 mod commits;
 mod connections;
 mod data_plane;
@@ -39,6 +40,8 @@ mod _native {
     use pyo3::prelude::*;
     use pyo3::types::PyDict;
 
+    #[pymodule_export]
+    use crate::codec::{PlanReader, PlanWriter};
     #[pymodule_export]
     use crate::commits::CommitGate;
     #[pymodule_export]

@@ -122,9 +122,10 @@ def test_a_field_that_the_format_lacks_is_named() -> None:
     class Loose:
         extra: dict[str, Any] = field(default_factory=dict)
 
-    for serde_of in FORMATS[:2]:
-        with pytest.raises(TypeError, match=r"Loose\.extra.*json_schema"):
-            serde_of("http://unused", Loose)
+    with pytest.raises(TypeError, match=r"Loose\.extra.*json_schema"):
+        serializers.avro("http://unused", Loose)
+    with pytest.raises(TypeError, match=r"Moment\.at.*json_schema"):
+        serializers.protobuf("http://unused", Moment)
 
 
 @pytest.fixture
@@ -260,9 +261,6 @@ def test_a_value_is_written_in_its_own_branch_of_a_union(broker: EmbeddedBroker)
     for at, number in [(datetime(2026, 1, 2, 3, tzinfo=UTC), 2**60 + 1), (date(2026, 1, 2), 1.0), (date.min, None)]:
         log = Log(last=Moment(at=at, number=number))
         assert repr(logs.deserialize(logs.serialize(log))) == repr(log)
-    first, second = (pydantic.create_model(name, id=(int, ...)) for name in "AB")
-    with pytest.raises(TypeError, match=r"Either\.one: two classes"):
-        serializers.avro(broker.registry_url, pydantic.create_model("Either", one=(first | second, ...)))
 
 
 def test_records_outlive_the_soft_deletion_of_a_referenced_schema(broker: EmbeddedBroker) -> None:

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any, Literal
 
 from ottla._common.extras import MissingExtra
 from ottla._native import ConsumerRecord
+from ottla._schemas.framing import framed, takes_ids
 from ottla._schemas.pending import DEFERS, RegistryUnavailable, SchemaPending
 from ottla.client._base import Client
 from ottla.client._deferred import wait_for_schema
@@ -45,6 +46,7 @@ class Decoder:
             raise ValueError('on_decode_error="dead_letter" and dead_letter_topic must be set together')
         self._key, self._value, self._on_error = key, value, on_error
         self._dead_letter_topic, self._client = dead_letter_topic, client
+        self._takes_ids = takes_ids(key), takes_ids(value)
         self._producer: Producer | None = None
         self.is_needed: bool = key is not None or value is not None
 
@@ -53,10 +55,14 @@ class Decoder:
     ) -> tuple[list[ConsumerRecord[Any, Any]], Exception | SchemaPending | None]:
         """Decode up to the first record that fails; returns those before it, and its error. Null stays None."""
         decoded, of_key, of_value = [], self._key, self._value
+        frames_key, frames_value = self._takes_ids
         token = DEFERS.set(True)
         try:
             for record in records:
                 key, value = record.raw_key, record.raw_value
+                if (frames_key or frames_value) and (headers := record.headers):
+                    key = framed(key, headers, is_key=True) if frames_key and key is not None else key
+                    value = framed(value, headers) if frames_value and value is not None else value
                 decoded.append(
                     record.decoded(
                         key if key is None or of_key is None else of_key(key),

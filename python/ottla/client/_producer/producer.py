@@ -16,6 +16,7 @@ import anyio
 
 from ottla._common.topic_partition import TopicPartition
 from ottla._native import Delivery, RecordAccumulator
+from ottla._schemas.framing import without_ids
 from ottla._schemas.pending import DEFERS, SchemaPending
 from ottla._schemas.subjects import subject_for
 from ottla.client._base import Client
@@ -285,6 +286,7 @@ class Producer(Client, Generic[K, V]):
             except SchemaPending as raised:
                 pending = raised
             await wait_for_schema(pending)
+        headers = headers and without_ids(headers, self._key_for_topic, self._value_for_topic)
         if traces := is_tracing():
             headers = traced(topic, headers)
         self._is_plain = not (traces or self._serializes)
@@ -318,7 +320,8 @@ class Producer(Client, Generic[K, V]):
             try:
                 if isinstance(record, ProducerRecord):
                     key, value = self._serialize(record.topic or topic, record.key, record.value)
-                    yield dataclasses.replace(record, key=key, value=value)
+                    headers = record.headers and without_ids(record.headers, self._key_for_topic, self._value_for_topic)
+                    yield dataclasses.replace(record, key=key, value=value, headers=headers)
                 elif topic is None:
                     yield record  # a `Row` holds bytes
                 elif type(record) is tuple and len(record) == 2:

@@ -15,7 +15,6 @@ from starlette.responses import Response
 
 from ottla._common.extras import MissingExtra
 from ottla._common.topic_partition import TopicPartition
-from ottla._schemas.framing import split_id
 from ottla._schemas.lookup import Schemas
 from ottla.client import EARLIEST, LATEST, ConsumerRecord, SecuritySettings
 from ottla.client.lowlevel import list_offsets
@@ -161,9 +160,8 @@ async def message(site: Site, request: Request) -> Response:
         return Response(record.value or b"", media_type="application/octet-stream", headers=headers)
     decoder = Decoder(site.options.schemas)
     record = await decoder.decode(record)
-    is_decoded = record.value != record.raw_value
-    schema_id = split_id(record.raw_value or b"")[0] if is_decoded else None
-    return site.page(request, "message.html", topic=topic, record=record, problem=decoder.problem, schema_id=schema_id)
+    found = {"record": record, "problem": decoder.problem, "schema_id": decoder.schema_id}
+    return site.page(request, "message.html", topic=topic, **found)
 
 
 async def send_again(site: Site, request: Request) -> Response:

@@ -4,4 +4,4 @@ pub mod cache;
 pub mod input;
 pub mod output;
 pub mod row_buffer;
-mod serdes;
+pub mod serdes;

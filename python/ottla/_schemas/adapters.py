@@ -1,0 +1,186 @@
+"""Converts what a codec reads to what a class validates, where their types differ.
+
+An adapter is derived once for each writer's schema, and touches only the fields that need it. Most schemas need none.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from datetime import timedelta
+from functools import partial
+from typing import Any, Final
+
+import msgspec
+
+from ottla._schemas.logical import LOGICAL, logical_type, moment_of, reader_of
+from ottla._schemas.models import DURATION, Model
+from ottla._schemas.types import US, Field, Type
+from ottla._schemas.values import Branch, Convert, Mismatch
+
+_TIMES: Final = ("date", "time", "timestamp", "local-timestamp")
+_NUMBERS: Final = ("int", "long", "unsigned", "float", "double")
+_TEXTS: Final = ("string", "enum", "uuid", "local-timestamp")
+_CASTS: Final[Mapping[tuple[str, str], Convert]] = {("decimal", "double"): float, ("uuid", "string"): str}
+_PROMOTIONS: Final[Mapping[tuple[str, str], Convert]] = {
+    ("bytes", "string"): bytes.decode,
+    ("string", "bytes"): str.encode,
+}
+"""Avro and Protobuf store both alike."""
+_DURATION_UNITS_NS: Final = {"io.debezium.time.MicroDuration": US, "io.debezium.time.NanoDuration": 1}
+
+
+def adapter_of(written: Type, model: Model, format: str) -> Convert | None:
+    """Return the conversion for the values of a writer's type, or None if they need none. It raises `ValueError`."""
+    convert = _Adapters(model, format).of(written, model.type)
+    return convert and partial(_within, "", convert)
+
+
+def _within(name: str, convert: Convert, value: Any) -> Any:
+    try:
+        return None if value is None else convert(value)
+    except (ValueError, TypeError, ArithmeticError, KeyError, RecursionError) as error:
+        mismatch = error if isinstance(error, Mismatch) else Mismatch(f"does not fit the class: {error}")
+        mismatch.path[:0] = [name] if name else []
+        raise mismatch from None
+
+
+def _then(first: Convert | None, second: Convert | None) -> Convert | None:
+    return (lambda value: second(first(value))) if first and second else first or second
+
+
+class _Adapters:
+    def __init__(self, model: Model, format: str) -> None:
+        self._model, self._format = model, format
+        self._written: dict[str, Type] = {}
+        self._wanted: dict[str, Type] = {}
+        self._records: dict[tuple[str, str], Convert | None] = {}
+        self._open: set[tuple[str, str]] = set()
+        self._may_be_none: set[tuple[str, str]] = set()
+
+    def of(self, written: Type, wanted: Type) -> Convert | None:
+        is_recursion = "recursion" in (written.kind, wanted.kind)
+        written = self._written.get(written.name, written) if written.kind == "recursion" else written
+        wanted = self._wanted.get(wanted.name, wanted) if wanted.kind == "recursion" else wanted
+        if written.kind == "union":
+            return self._from_union(written, wanted)
+        if wanted.kind == "union":
+            return self._into_union(written, wanted)
+        if written.kind == wanted.kind == "record":
+            return self._once(written, wanted) if is_recursion else self._record(written, wanted)
+        if written.kind == wanted.kind and written.kind in ("array", "map"):
+            if (inner := self.of(written.parts[0], wanted.parts[0])) is None:
+                return None
+            each = partial(_within, "", inner)
+            if written.kind == "array":
+                return lambda items: list(map(each, items))
+            return lambda entries: {key: each(part) for key, part in entries.items()}
+        return self._scalar(written, wanted)
+
+    def _once(self, written: Type, wanted: Type) -> Convert | None:
+        """Adapt a record within itself. It needs an adapter only if it does so when that is assumed not to be so."""
+        pair = written.name, wanted.name
+        if pair in self._may_be_none:
+            return None
+        if pair in self._open:
+            return lambda value: (self._records[pair] or dict)(value)  # noqa: PLW0108  # not built yet
+        if pair not in self._records:
+            self._may_be_none.add(pair)
+            found = self._record(written, wanted)
+            self._may_be_none.remove(pair)
+            self._open.add(pair)
+            self._records[pair] = found and self._record(written, wanted)
+            self._open.remove(pair)
+        return self._records[pair]
+
+    def _record(self, written: Type, wanted: Type) -> Convert | None:
+        self._written[written.name], self._wanted[wanted.name] = written, wanted
+        by_name = {field.name: field for field in written.fields}
+        renamed = _renamed(written, wanted) if self._format == "PROTOBUF" else {}
+        steps = []
+        for field in wanted.fields:
+            if (source := by_name.get(field.name) or renamed.get(field.name)) is not None:
+                convert = self.of(source.type, field.type)
+                if convert is not None or source.name != field.name:
+                    steps.append((source.name, field.name, convert))
+
+        def adapt(value: dict[str, Any]) -> dict[str, Any]:
+            for source, name, convert in steps:
+                if source in value:
+                    part = value.pop(source)
+                    value[name] = part if convert is None else _within(source, convert, part)
+            return value
+
+        return adapt if steps else None
+
+    def _from_union(self, written: Type, wanted: Type) -> Convert | None:
+        """Adapt the branches that a value tells apart: records by name, and others by their Python type."""
+        records = [part for part in written.parts if part.kind in ("record", "recursion")]
+        named = {part.name: convert for part in records if (convert := self.of(part, wanted))}
+        kinds = {"array": list, "map": dict, "record": dict, "bytes": bytes, "string": str, "int": int, "long": int}
+        classes = [kinds.get(part.kind) for part in written.parts]
+        others = {
+            kind: convert
+            for kind, part in zip(classes, written.parts, strict=True)
+            if kind and classes.count(kind) == 1 and (convert := self.of(part, wanted))
+        }
+
+        def adapt(value: Any) -> Any:
+            convert = named.get(value.name) if type(value) is Branch else others.get(type(value))
+            return value if convert is None else convert(value)
+
+        return adapt if named or others else None
+
+    def _into_union(self, written: Type, wanted: Type) -> Convert | None:
+        records = [part for part in wanted.parts if part.kind in ("record", "recursion")]
+        if written.kind == "record" and logical_type(written) is written:
+            same = [part for part in records if part.name == written.name.rpartition(".")[2]]
+            if len(records) == 1 or not same:
+                return self.of(written, records[0]) if len(records) == 1 else None
+            has_tag = any(len(field.type.symbols) == 1 for field in same[0].fields)
+            return _then(self.of(written, same[0]), None if has_tag else self._model.validator_of(same[0]))
+        for kind in (logical_type(written).kind, "timestamp" * (logical_type(written).kind == "local-timestamp")):
+            if same := [part for part in wanted.parts if part.kind == kind]:
+                return self.of(written, same[0])
+        return None
+
+    def _scalar(self, written: Type, wanted: Type) -> Convert | None:
+        meant, logical = logical_type(written), LOGICAL.get(written.connect_name)
+        if wanted.connect_name == DURATION and written.kind in ("int", "long"):  # a bare number would be seconds
+            unit_ns = _DURATION_UNITS_NS.get(written.connect_name) or (meant.kind == "time" and meant.unit_ns)
+            return (lambda number: timedelta(microseconds=number * unit_ns // US)) if unit_ns else None
+        if meant is written or logical is None:
+            if written.kind in _TIMES and written.unit_ns == 1 and wanted.kind in _TIMES:  # read as it is stored
+                return partial(moment_of, written.kind, 1)
+            promotions = {} if self._format == "JSON" else _PROMOTIONS
+            return promotions.get(pair := (written.kind, wanted.kind)) or _CASTS.get(pair)
+        if meant.kind == "json":
+            return None if wanted.kind == "string" or self._model.parses_json else msgspec.json.decode
+        if meant.kind in _TIMES and wanted.kind in _TIMES:
+            return reader_of(logical)
+        if meant.kind == "decimal" and wanted.kind in ("decimal", "double", "long"):
+            return _then(reader_of(logical, meant.scale), _CASTS.get((meant.kind, wanted.kind)))
+        return None
+
+
+def _renamed(written: Type, wanted: Type) -> dict[str, Field]:
+    """Return the message's fields that a class has under another name, by that name.
+
+    A class numbers its fields in order. One that has a field of the message at another number is no version of it, but
+    a selection of its fields, and only names count.
+    """
+    numbers = {field.name: number for number, field in enumerate(wanted.fields, 1)}
+    if any(numbers.get(field.name, field.number) != field.number for field in written.fields):
+        return {}
+    left = {field.number: field for field in written.fields if field.name not in numbers}
+    return {
+        field.name: old
+        for number, field in enumerate(wanted.fields, 1)
+        if (old := left.get(number)) and _family(logical_type(old.type)) == _family(field.type)
+    }
+
+
+def _family(type_: Type) -> str:
+    """Return what the types have in common between which a Protobuf field may change."""
+    if type_.kind in _NUMBERS:
+        return "float" if type_.kind in ("float", "double") else "integer"
+    return "text" if type_.kind in (*_TEXTS, "bytes") else "record" if type_.kind == "recursion" else type_.kind
