@@ -41,6 +41,7 @@ DEVIATIONS: Final = (
     Deviation("configs/broker_changes", "/2/.*|/3/.*", "log.cleaner.threads is stored for tools and has no effect"),
     Deviation("configs/broker_configs", r"/ottla\..*", "Ottla has additional keys"),
     Deviation("configs/broker_configs", r"/num\.network\.threads/(synonyms/0/)?value", "one I/O thread is the default"),
+    Deviation("configs/broker_configs", r"/queued\.max\.request\.bytes/(synonyms/0/)?value", "requests are bounded"),
     Deviation("consumer_groups/member_commits", "/read by nobody with an epoch/groups/0/error_code", KAFKA_FAILS),
     Deviation("configs/incremental_changes", "/./unknown operation/0/responses/0/error_code", KAFKA_FAILS),
     Deviation("offsets/delete_records", "/./offsets after/2/0/.*", "Kafka finds a record below the log start offset"),

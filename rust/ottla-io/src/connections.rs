@@ -20,6 +20,7 @@ use crate::inbox::{Command, Inbox};
 use crate::listener::Listener;
 use crate::prefetch::Prefetcher;
 use crate::queue::{Notifications, Queue};
+use crate::request_memory::{RequestMemory, Share};
 use crate::transport::Transport;
 
 /// The poll token that wakes the I/O thread. Connection tokens count up from 1, and listener tokens count down from
@@ -77,6 +78,9 @@ pub struct Connections {
     pub(crate) ready: VecDeque<SessionId>,
     /// Connections that are not read from because the control plane's notification queue is full.
     pub(crate) held_back: Vec<SessionId>,
+    pub(crate) request_memory: Arc<RequestMemory>,
+    /// The connections that count toward `request_memory`.
+    pub(crate) shares: HashMap<SessionId, Share>,
     idle_check_ms: i64,
     /// Notifications for the control plane, collected until the lock is released.
     pub(crate) notifications: Notifications,
@@ -94,6 +98,7 @@ impl Connections {
         thread: usize,
         inboxes: Arc<[Inbox]>,
         queue: Arc<Queue>,
+        request_memory: Arc<RequestMemory>,
         handshake_jobs: Jobs,
     ) -> Self {
         let waker = inboxes[thread].wakeup.waker();
@@ -116,6 +121,8 @@ impl Connections {
             stopwatch: Instant::now(),
             ready: VecDeque::new(),
             held_back: Vec::new(),
+            request_memory,
+            shares: HashMap::new(),
             idle_check_ms: i64::MIN,
             notifications: Notifications::default(),
             queue,
@@ -187,6 +194,7 @@ impl Connections {
                 }
                 (Command::Close, Some(_)) => drop(self.forget(session_id)),
                 (Command::Evict, Some(_)) => self.evict(session_id),
+                (Command::Resume, Some(_)) => self.resume(session_id, now.now_ms),
                 (Command::Mute(until_ms), Some(_)) => self.core.mute(session_id, until_ms),
                 (Command::CacheResponse(cached_response), Some(session)) => session.cache_response(cached_response),
                 (Command::GrantCommits(grant), Some(session)) => session.grant_commits(grant),
@@ -233,13 +241,14 @@ impl Connections {
         }
     }
 
-    /// Closes connections that have been idle, or in their handshake, for too long.
+    /// Closes connections that have been idle, in their handshake, or sending a request for too long.
     pub(crate) fn on_time(&mut self, now: Now) {
         let idle_ms_max = self.admission.limits.idle_ms_max;
         if !self.has_time_limits() || now.now_ms < self.idle_check_ms {
             return;
         }
         self.idle_check_ms = now.now_ms + IDLE_CHECK_MS;
+        self.close_slow_senders(now.now_ms);
         let late = self.all.iter().filter(|(_, connection)| {
             connection.transport.is_handshaking() && now.now_ms - connection.last_active_ms > HANDSHAKE_MS_MAX
         });
@@ -266,7 +275,7 @@ impl Connections {
     }
 
     fn has_time_limits(&self) -> bool {
-        self.admission.limits.idle_ms_max >= 0 || self.handshakes.is_started()
+        self.admission.limits.idle_ms_max >= 0 || self.handshakes.is_started() || !self.shares.is_empty()
     }
 
     /// Returns the next timer deadline (monotonic ms).
@@ -309,7 +318,9 @@ impl Connections {
                 .registry
                 .deregister(&mut SourceFd(&connection.transport.descriptor()));
         }
-        self.core.close_session(session_id)
+        let reason = self.core.close_session(session_id);
+        self.account(session_id, self.now().now_ms);
+        reason
     }
 
     /// Stops reading from all connections, at shutdown. Returns whether responses for accepted records are still

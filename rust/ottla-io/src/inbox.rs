@@ -31,6 +31,8 @@ pub enum Command {
     GrantCommits(Box<CommitGrant>),
     /// The transaction coordinator has verified a Produce request, and rejected these partitions.
     Verified(u64, Vec<RejectedPartition>),
+    /// From any I/O thread: there is memory for more of the connection's request.
+    Resume,
     /// From the first thread: serve this accepted connection.
     Open(Box<Incoming>),
     /// From the first thread: close this provisional connection, because a newer one has taken its place.

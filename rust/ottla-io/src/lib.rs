@@ -30,6 +30,7 @@ mod plane;
 mod prefetch;
 pub mod queue;
 pub mod replication;
+mod request_memory;
 mod time_slice;
 mod tls;
 pub mod tls_config;

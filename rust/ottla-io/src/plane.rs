@@ -21,6 +21,7 @@ use crate::connections::{Connections, WAKEUP};
 use crate::handshakes::Jobs;
 use crate::inbox::{self, Command, Inbox, thread_of};
 use crate::queue::{Notifications, Queue};
+use crate::request_memory::RequestMemory;
 use crate::transport::Transport;
 use crate::wakeup::Wakeup;
 
@@ -92,12 +93,19 @@ impl Plane {
         let wakers: Vec<_> = inboxes.iter().map(|inbox| inbox.wakeup.waker()).collect();
         let (inboxes, queue, jobs) = (Arc::<[_]>::from(inboxes), Arc::new(Queue::new()?), Jobs::default());
         let log_dirs = core.log_dirs().to_vec();
+        let request_memory = Arc::new(RequestMemory::new(core.options()));
         let mut connections = Vec::new();
         for (thread, core) in core.split(&wakers).into_iter().enumerate() {
             let registry = pollers[thread].poll.registry().try_clone()?;
             let (inboxes, queue, jobs) = (Arc::clone(&inboxes), Arc::clone(&queue), Arc::clone(&jobs));
             connections.push(Mutex::new(Connections::new(
-                core, registry, thread, inboxes, queue, jobs,
+                core,
+                registry,
+                thread,
+                inboxes,
+                queue,
+                Arc::clone(&request_memory),
+                jobs,
             )));
         }
         let plane = Arc::new(Self {

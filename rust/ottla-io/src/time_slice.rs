@@ -18,7 +18,7 @@ const REQUESTS_PER_STEP: usize = 8;
 const SCRATCH_BYTES: usize = 256 * 1024;
 /// Maximum bytes buffered after a request that is still pending. Reading continues up to this limit so that a
 /// disconnect is detected. Above the limit, a delayed fetch completes early.
-const BUFFERED_BYTES_MAX: usize = 64 * 1024;
+pub(crate) const BUFFERED_BYTES_MAX: usize = 64 * 1024;
 
 /// Why a time slice ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -47,6 +47,7 @@ impl Connections {
         if let Some(started) = started {
             self.core.on_worked(session_id, started.elapsed().as_micros() as usize);
         }
+        self.account(session_id, now.now_ms);
         match end_of_slice {
             SliceEnd::Done | SliceEnd::WaitsToSend => {}
             SliceEnd::Again => self.schedule_slice(session_id),
@@ -82,7 +83,11 @@ impl Connections {
             if received_bytes >= SLICE_BYTES_MAX || started.elapsed() >= SLICE_DURATION_MAX {
                 return SliceEnd::Again;
             }
-            match self.receive(session_id, now) {
+            let bytes_max = self.receivable_bytes(session_id, now.now_ms);
+            if bytes_max == 0 {
+                return SliceEnd::Done;
+            }
+            match self.receive(session_id, bytes_max, now) {
                 Ok(Received::Bytes(bytes)) => received_bytes += bytes,
                 Ok(Received::WouldBlock) => return SliceEnd::Done,
                 Ok(Received::EndOfInput) => self.core.on_end_of_input(session_id),
@@ -163,7 +168,7 @@ impl Connections {
         }
     }
 
-    fn receive(&mut self, session_id: SessionId, now: Now) -> io::Result<Received> {
+    fn receive(&mut self, session_id: SessionId, bytes_max: usize, now: Now) -> io::Result<Received> {
         if let Some(last_id) = self.last_received.replace(session_id)
             && last_id != session_id
             && let Some(last) = self.core.session(last_id)
@@ -175,12 +180,16 @@ impl Connections {
             return Ok(Received::WouldBlock);
         };
         let frames = session.frames();
-        let missing_bytes = frames.missing_bytes();
+        let missing_bytes = frames.missing_bytes().min(bytes_max);
         let goes_on = frames.continues_in(&self.receive_scratch);
         let received = if !goes_on && let Some(spare) = frames.spare(SLICE_BYTES_MAX) {
             connection.transport.receive(spare, missing_bytes)?
         } else {
-            let room = if goes_on { missing_bytes } else { SCRATCH_BYTES };
+            let room = if goes_on {
+                missing_bytes
+            } else {
+                SCRATCH_BYTES.min(bytes_max)
+            };
             self.receive_scratch.reserve(room);
             let received = connection.transport.receive(&mut self.receive_scratch, room);
             if received.is_err() {

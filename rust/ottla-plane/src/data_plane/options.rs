@@ -4,13 +4,15 @@ use ottla_log::error::{Error, Result};
 
 use super::threads::THREADS_MAX;
 
-/// Limits of the data plane. Settings that Kafka also has use Kafka's defaults.
+/// Limits of the data plane. The defaults are the broker's.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Options {
     /// `node.id`: the id of this broker, as used in leader hints.
     pub broker_id: i32,
     /// `socket.request.max.bytes`: larger frames close the connection.
     pub request_max_bytes: usize,
+    /// `queued.max.request.bytes`: limit of the requests that are arriving or have not started, on all connections.
+    pub queued_max_bytes: usize,
     /// `sasl.server.max.receive.size`: the frame size limit before authentication.
     pub sasl_max_bytes: usize,
     /// `fetch.max.bytes`: maximum size of the records in a fetch response.
@@ -36,6 +38,7 @@ impl Default for Options {
         Self {
             broker_id: -1,
             request_max_bytes: 100 * 1024 * 1024,
+            queued_max_bytes: 256 * 1024 * 1024,
             sasl_max_bytes: 512 * 1024,
             fetch_max_bytes: 55 * 1024 * 1024,
             fetch_session_slots: 1000,
@@ -67,6 +70,11 @@ impl Options {
         };
         match key {
             "socket.request.max.bytes" => self.request_max_bytes = number(1)?,
+            // As in Kafka, a value below 1 disables the limit.
+            "queued.max.request.bytes" if value.trim().parse::<i64>().is_ok_and(|bytes| bytes < 1) => {
+                self.queued_max_bytes = usize::MAX;
+            }
+            "queued.max.request.bytes" => self.queued_max_bytes = number(1)?,
             "sasl.server.max.receive.size" => self.sasl_max_bytes = number(1)?,
             "num.network.threads" => self.network_threads = number(1)?.min(THREADS_MAX),
             "fetch.max.bytes" => self.fetch_max_bytes = number(1024)?,

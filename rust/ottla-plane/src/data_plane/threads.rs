@@ -173,6 +173,11 @@ impl DataPlane {
         self.options.network_threads
     }
 
+    /// Returns the limits that the data plane was created with.
+    pub fn options(&self) -> &super::Options {
+        &self.options
+    }
+
     /// Turns a new plane into one plane for each waker. The first waker must be that of the log directories and the
     /// validator.
     pub fn split(mut self, wakers: &[Waker]) -> Vec<Self> {

@@ -193,6 +193,11 @@ impl Session {
         &mut self.frames
     }
 
+    /// Returns the size of the requests that are arriving or have not started yet, with their size prefixes.
+    pub fn queued_bytes(&self) -> usize {
+        self.frames.buffered_bytes() + self.held.as_ref().map_or(0, |request| 4 + request.frame.len())
+    }
+
     /// Returns the output queue.
     pub fn output(&mut self) -> &mut Output {
         &mut self.output

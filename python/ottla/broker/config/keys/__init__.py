@@ -70,6 +70,11 @@ DEVIATIONS: Final = (
         kafka="3",
         reason="One thread needs the least CPU per request. Raise it if that thread uses most of a core.",
     ),
+    Deviation(
+        name="queued.max.request.bytes",
+        kafka="-1",
+        reason="Without a limit, a few clients that each send most of a large request can exhaust the memory.",
+    ),
     Deviation(name="node.id", kafka=None, reason="A single broker runs without a configuration file."),
     Deviation(name="process.roles", kafka=None, reason="A single broker runs without a configuration file."),
     Deviation(

@@ -166,12 +166,12 @@ NETWORK_KEYS: Final[tuple[ConfigKey, ...]] = (
         MEDIUM,
         "Number of completed produce requests after which their purgatory is purged.",
     ),
-    unused(
+    key(
         "queued.max.request.bytes",
         LONG,
-        "-1",
+        "268435456",
         MEDIUM,
-        "Bytes of queued requests at which reading from the network pauses; -1 means no limit.",
+        "Bytes of arriving and queued requests at which large requests wait for each other; -1 means no limit.",
     ),
     unused(
         "queued.max.requests",
