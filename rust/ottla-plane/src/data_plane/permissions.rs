@@ -2,7 +2,7 @@
 //!
 //! Python evaluates the ACLs, and its decisions are cached here until an ACL changes. On a cache miss, the client's
 //! request is suspended and Python gets an internal `AUTHORIZATION_QUERY` request. Python passes its decisions to
-//! `permit`, which resumes the client's request. The cache size is bounded per principal.
+//! `permit`, which resumes the client's request. The cache's size is bounded.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -25,8 +25,8 @@ pub const TOPIC_AUTHORIZATION_FAILED: i16 = 29;
 /// Pseudo API key of an authorization query to Python. It has no response on the wire.
 pub const AUTHORIZATION_QUERY: i16 = -2;
 
-/// Cache size limit per principal, needed because clients can send arbitrary resource names. When a principal exceeds
-/// the limit, its cache is cleared.
+/// Size limit of all principals' decisions together. Clients can send arbitrary resource names, from many addresses.
+/// Above the limit, the principals with the most decisions are evicted until half of it is free.
 const DECISIONS_BYTES_MAX: usize = 32 * 1024 * 1024;
 /// Approximate size of a cached decision in bytes, excluding the resource name.
 const DECISION_BYTES: usize = 64;
@@ -79,6 +79,7 @@ struct Decisions {
 #[derive(Debug, Default)]
 pub struct Permissions {
     decided: HashMap<PrincipalId, Decisions>,
+    size_bytes: usize,
     last_version: u64,
 }
 
@@ -98,8 +99,13 @@ impl Permissions {
         let decisions = self.decided.entry(principal).or_default();
         let mut is_new = decisions.version == 0;
         for (action, name, is_allowed) in decided.into_iter().filter(|(action, ..)| (*action as usize) < GRANTED) {
-            decisions.size_bytes += DECISION_BYTES + name.len();
-            is_new |= decisions.by_action[action as usize].insert(Arc::from(name), is_allowed) == Some(!is_allowed);
+            let size_bytes = DECISION_BYTES + name.len();
+            if let Some(before) = decisions.by_action[action as usize].insert(Arc::from(name), is_allowed) {
+                is_new |= before != is_allowed;
+            } else {
+                decisions.size_bytes += size_bytes;
+                self.size_bytes += size_bytes;
+            }
         }
         if is_new {
             self.last_version += 1;
@@ -107,13 +113,20 @@ impl Permissions {
         }
     }
 
-    fn trim(&mut self, principal: PrincipalId) {
-        if self
-            .decided
-            .get(&principal)
-            .is_some_and(|kept| kept.size_bytes > DECISIONS_BYTES_MAX)
+    fn evict(&mut self, principal: PrincipalId) {
+        self.size_bytes -= self.decided.remove(&principal).map_or(0, |kept| kept.size_bytes);
+    }
+
+    fn trim(&mut self) {
+        if self.size_bytes <= DECISIONS_BYTES_MAX {
+            return;
+        }
+        let mut by_size: Vec<_> = self.decided.iter().map(|(id, kept)| (kept.size_bytes, *id)).collect();
+        by_size.sort_unstable();
+        while self.size_bytes > DECISIONS_BYTES_MAX / 2
+            && let Some((_, largest)) = by_size.pop()
         {
-            self.decided.remove(&principal);
+            self.evict(largest);
         }
     }
 }
@@ -166,11 +179,12 @@ impl DataPlane {
     /// Clears all cached decisions after an ACL change.
     pub fn clear_permissions(&mut self) {
         self.permissions.decided = HashMap::new();
+        self.permissions.size_bytes = 0;
     }
 
     /// Evicts the decisions and the fetch sessions of a principal that has no connections left.
     pub fn remove_principal(&mut self, principal: PrincipalId, now: Now) {
-        self.permissions.decided.remove(&principal);
+        self.permissions.evict(principal);
         self.fetch_sessions.close_all_of(principal);
         self.apply_activations(now);
     }
@@ -197,9 +211,7 @@ impl DataPlane {
         }
         // Trim the cache only after serving the request. If the request's own decisions were evicted first, it would
         // repeat its query forever.
-        if let Some(principal) = principal {
-            self.permissions.trim(principal);
-        }
+        self.permissions.trim();
         self.touch(session_id);
     }
 

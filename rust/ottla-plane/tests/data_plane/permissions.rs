@@ -82,3 +82,27 @@ fn the_decisions_of_a_principal_take_bounded_memory() {
     world.settle();
     assert!(world.produced(client).is_none(), "it is asked anew");
 }
+
+#[test]
+fn many_principals_share_one_bound_and_the_smallest_keeps_its_decisions() {
+    let (mut world, _) = chilled();
+    let request = produce(1, "a", &one_record(b"x"));
+    let mut clients = Vec::new();
+    for (principal, names) in [(1, 0), (2, 400), (3, 380), (4, 360)] {
+        let client = world.connect();
+        world.plane.admit(client, Admission::Granted(principal));
+        world.send(client, &request);
+        let mut decided = vec![(Action::Write, "a".to_owned(), true)];
+        decided.extend((0..names).map(|number| (Action::WriteTransactions, format!("{number:32000}"), false)));
+        world.plane.permit(client, decided, world.now());
+        world.settle();
+        assert_eq!(world.produced(client).expect("a response").1, 0);
+        clients.push(client);
+    }
+    let is_cached = clients.into_iter().map(|client| {
+        world.send(client, &request);
+        world.settle();
+        world.produced(client).is_some()
+    });
+    assert_eq!(is_cached.collect::<Vec<_>>(), [true, false, false, true]);
+}
