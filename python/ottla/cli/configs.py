@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Annotated, Any
 
 import typer
@@ -9,8 +10,8 @@ import typer
 from ottla.cli.clients import open_admin
 from ottla.cli.completion import complete_resources
 from ottla.cli.options import BOOTSTRAP_DEFAULT, AsJson, Bootstrap, key_values
-from ottla.cli.output import print_done, print_rows, run
-from ottla.client import AlterOperation, ResourceType
+from ottla.cli.output import print_done, print_notice, print_rows, run
+from ottla.client import Admin, AlterOperation, ResourceType
 from ottla.errors import ErrorCode, KafkaError
 
 app = typer.Typer(
@@ -78,14 +79,30 @@ def set_values(
         key: (AlterOperation.SET, value) for key, value in key_values(values).items()
     }
 
-    async def main() -> None:
+    async def main() -> list[str]:
         async with open_admin(bootstrap_server, topics=[name]) as admin:
             await admin.configs.alter(_kind(kind), name, changes)
+            return await _without_effect(admin, _kind(kind), name, changes)
 
-    run(main)
-    print_done(
-        f"Set {', '.join(changes)} of {kind} {name}.", as_json=as_json, type=kind, name=name, set=key_values(values)
-    )
+    idle = run(main)
+    fields = {"type": kind, "name": name, "set": key_values(values)} | ({"without_effect": idle} if idle else {})
+    print_done(f"Set {', '.join(changes)} of {kind} {name}.", as_json=as_json, **fields)
+    for key in idle:
+        print_notice(f"{key} is stored, but has no effect in Ottla")
+
+
+async def _without_effect(admin: Admin, kind: ResourceType, name: str, keys: Iterable[str]) -> list[str]:
+    """Return the keys that the cluster stores but ignores. On Apache Kafka there are none."""
+    from ottla._config.definition import NOT_HONOURED
+    from ottla.broker.config import dynamic_keys_without_effect
+
+    idle = dynamic_keys_without_effect(kind, keys)
+    if not idle:
+        return []
+    if kind is ResourceType.BROKER and not name:  # the cluster's defaults describe only the keys that are set
+        name = str((await admin.describe_cluster()).brokers[0].node_id)
+    entries = await admin.configs.describe(kind, name, documentation=True)
+    return idle if any(NOT_HONOURED in (entry.documentation or "") for entry in entries) else []
 
 
 @app.command()

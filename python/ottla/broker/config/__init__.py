@@ -14,6 +14,7 @@ from ottla.broker.config.effective import (
 from ottla.broker.config.group import CLIENT_METRICS_KEYS, GROUP_KEYS, parse_configs
 from ottla.broker.config.keys import BROKER_KEYS, DEVIATIONS, SETTABLE_BROKER_KEYS, Deviation
 from ottla.broker.config.topic import DESCRIBED_TOPIC_KEYS, TOPIC_KEYS, validate_topic_configs
+from ottla.broker.config.without_effect import dynamic_keys_without_effect
 
 __all__ = [
     "AUTHORIZER_KEYS",
@@ -35,6 +36,7 @@ __all__ = [
     "Setting",
     "UpdateMode",
     "check_broker_config",
+    "dynamic_keys_without_effect",
     "parse_configs",
     "topic_setting",
     "validate_topic_configs",

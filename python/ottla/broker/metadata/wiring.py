@@ -10,6 +10,7 @@ import trio
 
 from ottla._protocol.messages.api_versions import ApiVersion
 from ottla._protocol.versions import ApiKey
+from ottla.broker.config import ResourceType, dynamic_keys_without_effect
 from ottla.broker.config.endpoints import Endpoint
 from ottla.broker.metadata.channel import ControllerChannel
 from ottla.broker.metadata.core.image import TopicImage
@@ -22,8 +23,11 @@ from ottla.broker.metadata.liveness import Liveness
 from ottla.broker.metadata.metrics import controller_families, count_changes, image_families, replication_families
 from ottla.broker.metadata.runtime import MetadataPublisher, Published
 from ottla.broker.network.handlers import Handlers
+from ottla.broker.observability.event_log import EventLog
 from ottla.broker.observability.metrics import Family
 from ottla.broker.rpc.broker_peers import BrokerPeers
+
+log = EventLog("metadata")
 
 
 class Metadata:
@@ -87,6 +91,7 @@ class Metadata:
 
     def on_published(self, published: Published) -> None:
         count_changes(self._changes, self._metadata.node_id, published)
+        _log_keys_without_effect(published, self._metadata.node_id)
         if published.delta.changed_brokers:
             self._liveness.on_image(published.image)
             self._peers.on_brokers_changed()
@@ -115,3 +120,18 @@ class Metadata:
         yield from replication_families(image, self._metadata.broker_config, node_id, self._changes)
         yield from controller_families(image, node_id, self._controller.leader_id)
         yield from image_families(image)
+
+
+def _log_keys_without_effect(published: Published, node_id: int) -> None:
+    """Warn of the dynamic keys without effect that were just set, or that the broker finds at startup."""
+    for kind, name in sorted(published.delta.changed_configs):
+        is_broker = kind == ResourceType.BROKER
+        if is_broker and name not in ("", str(node_id)):
+            continue
+        before = published.delta.base.config(kind, name)
+        changed = (key for key, value in published.image.config(kind, name).items() if before.get(key) != value)
+        if keys := dynamic_keys_without_effect(kind, changed):
+            # Thousands of topics may have such a key, so only their lines are rate-limited.
+            warn = log.unlimited_warning if is_broker else log.warning
+            resource = f"{ResourceType(kind).name.lower()}:{name or '<default>'}"
+            warn("configurations_without_effect", resource=resource, keys=", ".join(keys))

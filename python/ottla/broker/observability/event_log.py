@@ -43,6 +43,10 @@ class EventLog:
     def warning(self, event: str, **fields: Any) -> None:
         self._emit(logging.WARNING, event, fields, None)
 
+    def unlimited_warning(self, event: str, **fields: Any) -> None:
+        """Log like `warning`, but without the rate limit. For events that only an administrator can cause."""
+        self._logger.warning(event, extra={_FIELDS: fields})
+
     def error(self, event: str, *, error: BaseException | None = None, **fields: Any) -> None:
         """Log an event that needs an operator's attention. `error` adds its traceback."""
         self._emit(logging.ERROR, event, fields, error)
