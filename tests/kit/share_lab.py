@@ -41,15 +41,15 @@ class ShareLab:
         self.now_ms = NOW.now_ms
         self.begin()
 
-    def begin(self) -> None:
+    def begin(self, image: MetadataImage | None = None) -> None:
         """Reload from the log."""
-        self.machine = ShareCoordinatorMachine(self.config, image_of())
+        self.machine = ShareCoordinatorMachine(self.config, image or image_of())
         self.shard = Shard(self.machine, write_timeout_ms=5_000)
         end = self.log_end_offset
         loaded = [LoadedRecord(at, key, value) for at, (key, value) in enumerate(self.log, self.log_start_offset)]
         self.shard.load((), end_offset=self.log_start_offset, high_watermark=self.log_start_offset)
         self.shard.load(loaded, end_offset=end, high_watermark=end)
-        self.shard.finish_loading(self.now)
+        self.drain(self.shard.finish_loading(self.now), self.now)
 
     @property
     def log_end_offset(self) -> int:

@@ -11,6 +11,11 @@ from ottla._protocol.messages.fetch import FetchPartition, FetchRequest, FetchTo
 from ottla._protocol.messages.find_coordinator import FindCoordinatorRequest
 from ottla._protocol.messages.init_producer_id import InitProducerIdRequest
 from ottla._protocol.messages.produce import PartitionProduceData, ProduceRequest, TopicProduceData
+from ottla._protocol.messages.txn_offset_commit import (
+    TxnOffsetCommitRequest,
+    TxnOffsetCommitRequestPartition,
+    TxnOffsetCommitRequestTopic,
+)
 from ottla._protocol.versions import ApiKey
 from ottla.errors import ErrorCode
 from tests.kit.wire import Wire
@@ -64,6 +69,19 @@ class TransactionalProducer:
         if answer.error_code is ErrorCode.NONE:
             self.sequences[at] = sequence + len(values)
         return answer.error_code  # type: ignore[no-any-return]
+
+    def send_offset(self, group: str, topic: str, offset: int) -> ErrorCode:
+        """Commit an offset of partition 0 as part of the transaction."""
+        partition = TxnOffsetCommitRequestPartition(partition_index=0, committed_offset=offset)
+        request = TxnOffsetCommitRequest(
+            transactional_id=self.name,
+            group_id=group,
+            producer_id=self.producer_id,
+            producer_epoch=self.epoch,
+            topics=(TxnOffsetCommitRequestTopic(name=topic, partitions=(partition,)),),
+        )
+        answer = self.wire.ask(ApiKey.TXN_OFFSET_COMMIT, 5, request)
+        return answer.topics[0].partitions[0].error_code  # type: ignore[no-any-return]
 
     def end(self, *, commit: bool) -> ErrorCode:
         request = EndTxnRequest(

@@ -10,6 +10,7 @@ import pytest
 import trio
 import trio.testing
 
+from ottla.broker.groups.core.topic_metadata import Topics
 from tests.broker.groups.group_fakes import FakeBroker, image_of
 from tests.golden.group.play import TOPIC, plain, settle_order, substitute
 from tests.golden.group.scenarios import SCENARIOS
@@ -28,6 +29,7 @@ async def replay(name: str) -> list[Any]:
     async with trio.open_nursery() as nursery:
         await nursery.start(broker.coordinator.runtime.run)
         broker.coordinator.start_all()
+        broker.coordinator.runtime.for_each_machine(lambda machine: machine.follow(Topics(broker.image)))
         await trio.testing.wait_all_tasks_blocked()
         for step in SCENARIOS[name]:
             match step:

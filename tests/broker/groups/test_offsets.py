@@ -11,7 +11,9 @@ from ottla._protocol.messages.offset_fetch import OffsetFetchRequestGroup, Offse
 from ottla.broker.coordinator.core.shard import LoadedRecord, TransactionMarker
 from ottla.broker.groups.core import records
 from ottla.broker.groups.core.config import SEVEN_DAYS_MS, GroupConfig
+from ottla.broker.groups.core.topic_metadata import Topics
 from ottla.errors import ErrorCode
+from tests.broker.groups.group_fakes import image_of
 from tests.kit.groups.context import (
     GROUP,
     SESSION_MS,
@@ -254,11 +256,14 @@ def test_an_empty_group_without_offsets_is_removed_unless_a_member_is_pending() 
 
 def test_offsets_are_deleted_with_their_topics() -> None:
     group = GroupContext()
-    group.commit_offsets({T0: 5, ("topic", 1): 6, ("other", 0): 7}, topic_id=OLD)
+    group.machine.follow(Topics(image_of({"topic": (NEW, 2)})))
+    group.commit_offsets({T0: 5, ("topic", 1): 6}, topic_id=OLD)
+    group.commit_offsets({("other", 0): 7})
     group.commit_offsets({T0: 8}, group_id="second")
     group.commit_offsets({T0: 9}, group_id="third", topic_id=NEW)
     group.run(group.machine.on_topics_deleted({"topic": OLD}))
     assert group.fetch_offsets() == {("other", 0): 7}
+    assert len(group.machine.table.offsets.items(GROUP)) == 1
     assert group.fetch_offsets(group_id="second") == {}
     assert group.fetch_offsets(group_id="third") == {T0: 9}
 

@@ -11,6 +11,7 @@ import pytest
 
 from ottla._protocol.messages.read_share_group_state import PartitionData
 from ottla.broker.coordinator.core.partitioning import partition_of
+from ottla.broker.metadata.core.image import EMPTY_IMAGE
 from ottla.broker.share.core.coordinator import records
 from ottla.broker.share.core.coordinator.config import ShareCoordinatorConfig
 from ottla.broker.share.core.coordinator.state import SharePartition, ShareState, StateBatch, is_share_partition_key
@@ -202,3 +203,13 @@ def test_states_are_deleted_with_their_topics() -> None:
     lab.drain(lab.shard.submit(lab.machine.on_topics_deleted({TOPIC}), NOW), NOW)
     assert lab.summary().start_offset == -1
     assert lab.machine.prunable() == len(lab.log)
+
+
+def test_the_state_of_a_topic_that_was_deleted_during_a_failover_is_deleted_after_loading() -> None:
+    lab = ShareLab()
+    lab.initialize()
+    lab.begin()
+    assert lab.machine.load_report()["share_partitions"] == 1
+    lab.begin(EMPTY_IMAGE)
+    lab.begin()
+    assert lab.machine.load_report()["share_partitions"] == 0

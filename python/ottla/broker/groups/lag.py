@@ -85,9 +85,8 @@ class GroupLag:
         found: list[tuple[str, TopicPartition, int]] = []
 
         def read(machine: GroupMachine, _now: object) -> int:
-            offsets = machine.table.offsets
-            for group in offsets.group_ids():
-                found.extend((group, TopicPartition(*at), value.offset) for at, value in offsets.committed_items(group))
+            for group in machine.table.offsets.group_ids():
+                found.extend((group, TopicPartition(*at), value.offset) for at, value in machine.offsets.listed(group))
             return len(machine.directory.list((), ()))
 
         runtime, count = self._coordinator.runtime, 0

@@ -72,7 +72,7 @@ class TxnOffsetApi:
     def _split_unknown(
         self, context: RequestContext, request: TxnOffsetCommitRequest
     ) -> tuple[TxnOffsetCommitRequest, list[TxnOffsetCommitResponseTopic]]:
-        """Return the request for the existing partitions, with topic names resolved, and the errors for the rest."""
+        """Return the request for the existing partitions, with names and ids resolved, and the errors for the rest."""
         image = self.metadata.image
         accepted: list[TxnOffsetCommitRequestTopic] = []
         rejected: list[TxnOffsetCommitResponseTopic] = []
@@ -94,7 +94,7 @@ class TxnOffsetApi:
             known = tuple(p for p in asked.partitions if p.partition_index in existing) if unknown else asked.partitions
             if known:
                 assert topic is not None
-                accepted.append(replace(asked, name=topic.name, partitions=known))
+                accepted.append(replace(asked, name=topic.name, topic_id=topic.topic_id, partitions=known))
         return replace(request, topics=tuple(accepted)), rejected
 
     def _commit(self, context: RequestContext, request: TxnOffsetCommitRequest) -> object | PendingReply:

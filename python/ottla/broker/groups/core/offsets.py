@@ -1,6 +1,6 @@
 """OffsetCommit, OffsetFetch, OffsetDelete and offset expiry.
 
-This module does not know which topics exist. The caller responds for unknown partitions and passes on the rest.
+The caller responds for unknown partitions and passes on the rest.
 
 Source: Kafka's `OffsetMetadataManager`, `ClassicGroup.validateOffsetCommit` and `offsetExpirationCondition`.
 """
@@ -8,7 +8,7 @@ Source: Kafka's `OffsetMetadataManager`, `ClassicGroup.validateOffsetCommit` and
 from __future__ import annotations
 
 import uuid
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from functools import lru_cache
 from itertools import chain, repeat
 from operator import attrgetter
@@ -175,7 +175,7 @@ class Offsets:
             return OffsetFetchResponseGroup(group_id=request.group_id, error_code=error)
         if request.topics is None:
             found: dict[str, list[OffsetFetchResponsePartitions]] = {}
-            for (topic, partition), value in store.committed_items(request.group_id):
+            for (topic, partition), value in self.listed(request.group_id):
                 found.setdefault(topic, []).append(_fetched(partition, value))
             topics = [OffsetFetchResponseTopics(name=t, partitions=tuple(p)) for t, p in found.items()]
         else:
@@ -194,6 +194,14 @@ class Offsets:
             ]
         return OffsetFetchResponseGroup(group_id=request.group_id, topics=tuple(topics))
 
+    def listed(self, group_id: str) -> Iterator[tuple[tuple[str, int], OffsetCommitValue]]:
+        """Yield the committed offsets of a group, without those of deleted topics."""
+        return (item for item in self._table.offsets.committed_items(group_id) if self._has_topic(item[1]))
+
+    def _has_topic(self, value: OffsetCommitValue) -> bool:
+        """Whether the offset's topic still exists. An offset outlives a topic that is deleted during a failover."""
+        return value.topic_id is None or value.topic_id in self._table.topics.image.topics
+
     def fetch_stable(self, request: OffsetFetchRequestGroup, caller: Caller) -> Outcome:
         """Reply with the latest offsets once they are committed. Open transactions yield UNSTABLE_OFFSET_COMMIT."""
         store = self._table.offsets
@@ -204,8 +212,9 @@ class Offsets:
         wanted: Iterable[OffsetFetchRequestTopics]
         if request.topics is None:
             found: dict[str, list[int]] = {}
-            for (topic, partition), _ in store.items(request.group_id):
-                found.setdefault(topic, []).append(partition)
+            for (topic, partition), value in store.items(request.group_id):
+                if self._has_topic(value):
+                    found.setdefault(topic, []).append(partition)
             wanted = [OffsetFetchRequestTopics(name=t, partition_indexes=tuple(p)) for t, p in found.items()]
         else:
             wanted = request.topics

@@ -59,7 +59,12 @@ class TransactionalOffsets:
                     result = ErrorCode.OFFSET_METADATA_TOO_LARGE
                 else:
                     value = OffsetCommitValue(
-                        p.committed_offset, p.committed_leader_epoch, p.committed_metadata or "", now.wall_ms, -1
+                        p.committed_offset,
+                        p.committed_leader_epoch,
+                        p.committed_metadata or "",
+                        now.wall_ms,
+                        -1,
+                        topic.topic_id,
                     )
                     writes.append(records.offset_commit(request.group_id, topic.name, p.partition_index, value))
                 partitions.append(

@@ -117,7 +117,8 @@ class ShareCoordinatorMachine:
     def on_loaded(self, now: Instant) -> Outcome:
         self._timers.schedule(self._pruning, now.now_ms + self.config.state_topic_prune_interval_ms)
         self._timers.schedule(self._cold_snapshots, now.now_ms + self.config.cold_partition_snapshot_interval_ms)
-        return Outcome()
+        # The previous coordinator may have stopped before it learned of a deletion.
+        return self.on_topics_deleted({key.topic_id for key, _ in self._states.items()} - self._image.topics.keys())
 
     def load_report(self) -> Mapping[str, object]:
         """Return the number of share partitions, and of unknown and malformed records."""
@@ -274,7 +275,7 @@ class ShareCoordinatorMachine:
         )
         return Outcome().write((), Reply(token, found))
 
-    def on_topics_deleted(self, topic_ids: Collection[uuid.UUID]) -> Outcome:
+    def on_topics_deleted(self, topic_ids: Collection[uuid.UUID | None]) -> Outcome:
         """Delete the state of the partitions of deleted topics."""
         gone: list[CoordinatorRecord] = [
             records.tombstone(key) for key, _ in self._states.items() if key.topic_id in topic_ids
