@@ -19,7 +19,7 @@ from ottla._protocol.messages.share_fetch import FetchPartition, FetchTopic, Par
 from ottla._protocol.messages.share_group_heartbeat import ShareGroupHeartbeatRequest
 from ottla._protocol.versions import ApiKey
 from ottla.errors import ErrorCode
-from ottla.testing.broker import BrokerProcess
+from ottla.testing.broker import BrokerProcess, EmbeddedBroker
 from tests.kit.wire import Wire
 
 GAP, ACCEPT, RELEASE, REJECT, RENEW = range(5)
@@ -40,7 +40,7 @@ def configure(wire: Wire, group: str, **configs: str) -> None:
 class Sharer(Wire):
     """Fetches partition 0 of a topic. Joins the group on entering the `with` block."""
 
-    def __init__(self, broker: BrokerProcess, group: str, topic: str) -> None:
+    def __init__(self, broker: BrokerProcess | EmbeddedBroker, group: str, topic: str) -> None:
         super().__init__(broker.port)
         self.group, self.topic = group, topic
         self.member_id = base64.urlsafe_b64encode(uuid.uuid4().bytes).rstrip(b"=").decode()

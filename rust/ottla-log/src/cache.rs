@@ -114,6 +114,19 @@ pub(crate) trait Evict: Send + Sync {
 struct Clock {
     hand: VecDeque<(Weak<dyn Evict>, Part, usize)>,
     total: usize,
+    /// The length of `hand` at which the entries of deleted segments are dropped.
+    sweep_at: usize,
+}
+
+impl Clock {
+    /// Drops the entries of deleted segments, whose memory a `Weak` keeps allocated. Takes constant time on average.
+    fn sweep(&mut self) {
+        if self.hand.len() >= self.sweep_at {
+            self.hand.retain(|(segment, ..)| segment.strong_count() > 0);
+            self.total = self.hand.iter().map(|(.., cost)| cost).sum();
+            self.sweep_at = 2 * self.hand.len();
+        }
+    }
 }
 
 /// Limits the total cost (open files, or bytes of indexes) of the values that many segments have cached.
@@ -134,6 +147,7 @@ impl Cache {
     /// Registers a newly cached value and its `cost`, and evicts other entries to stay within the limit.
     pub(crate) fn admit(&self, segment: Weak<impl Evict + 'static>, part: Part, cost: usize) {
         let mut clock = lock(&self.clock);
+        clock.sweep();
         clock.hand.push_back((segment, part, cost));
         clock.total += cost;
         let limit = self.limit;
@@ -169,6 +183,23 @@ mod tests {
 
     fn fetch(slot: &Slot<i32>, value: i32) -> (i32, bool) {
         slot.get_or_fetch(|| Ok::<_, ()>(value)).expect("fetched")
+    }
+
+    #[test]
+    fn deleted_segments_leave_the_cache_long_before_it_is_full() {
+        struct Kept;
+        impl Evict for Kept {
+            fn evict(&self, _: Part) -> bool {
+                unreachable!("the cache is not full")
+            }
+        }
+        let (cache, kept) = (Cache::new(1_000_000), std::sync::Arc::new(Kept));
+        cache.admit(std::sync::Arc::downgrade(&kept), Part::Log, 1);
+        for _ in 0..1000 {
+            cache.admit(Weak::<Kept>::new(), Part::Log, 1);
+        }
+        let clock = lock(&cache.clock);
+        assert_eq!((clock.hand.len(), clock.total), (2, 2));
     }
 
     #[test]

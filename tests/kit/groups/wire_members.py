@@ -85,14 +85,14 @@ def state_of(wire: Wire, group: str) -> str:
 
 
 class Consumer:
-    def __init__(self, wire: Wire, group: str) -> None:
+    def __init__(self, wire: Wire, group: str, topic: str = "topic") -> None:
         self.wire, self.group, self.member_id = wire, group, str(uuid.uuid4())
         answer = self.send(
             ConsumerGroupHeartbeatRequest(
                 group_id=group,
                 member_id=self.member_id,
                 rebalance_timeout_ms=10_000,
-                subscribed_topic_names=("topic",),
+                subscribed_topic_names=(topic,),
                 topic_partitions=(),
             )
         )

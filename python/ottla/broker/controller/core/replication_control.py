@@ -77,7 +77,10 @@ class ReplicationControl:
         if isinstance(record, TopicRecord):
             self._collisions[collision_key(record.name)] += 1
         elif isinstance(record, RemoveTopicRecord):
-            self._collisions[collision_key(self._metadata.topics[record.topic_id].name)] -= 1
+            key = collision_key(self._metadata.topics[record.topic_id].name)
+            self._collisions[key] -= 1
+            if not self._collisions[key]:
+                del self._collisions[key]
 
     def create_topics(self, request: CreateTopicsRequest) -> ControllerResult[CreateTopicsResponse]:
         counts = Counter(topic.name for topic in request.topics)

@@ -22,6 +22,7 @@ from ottla.broker.groups.core import records
 from ottla.broker.groups.core.assignors.model import Target
 from ottla.broker.groups.core.caller import Caller
 from ottla.broker.groups.core.group_store import GroupTable
+from ottla.broker.groups.core.member_history import MemberHistory
 from ottla.broker.groups.core.offsets import Offsets
 from ottla.broker.groups.core.topic_metadata import Topics
 from ottla.broker.groups.share.core.group import ShareGroup
@@ -35,7 +36,8 @@ GROUP_ID_NOT_FOUND_VERSION_MIN = 6
 class GroupAdmin:
     """Describes, lists, deletes and expires groups."""
 
-    def __init__(self, table: GroupTable, offsets: Offsets) -> None:
+    def __init__(self, table: GroupTable, offsets: Offsets, history: MemberHistory) -> None:
+        self._history = history
         self._table = table
         self._offsets = offsets
         self._unchecked: list[str] = []
@@ -138,6 +140,7 @@ class GroupAdmin:
                 tombstones += self._offsets.tombstones_of_group(group_id)
                 tombstones.append(records.group_metadata_tombstone(group_id))
             results.append(DeletableGroupResult(group_id=group_id, error_code=error))
+        self._history.remove({result.group_id for result in results if result.error_code is ErrorCode.NONE})
         return Outcome().write_each(tombstones, Reply(caller.token, results))
 
     def expire(self, now: Instant, out: Outcome, *, writes_max: int) -> bool:

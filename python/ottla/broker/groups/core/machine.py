@@ -64,7 +64,7 @@ class GroupMachine:
         self.membership = Membership(self.table, self._rebalancing, classic_members, self._timers)
         self.offsets = Offsets(self.table, self._rebalancing)
         self.transactional_offsets = TransactionalOffsets(self.table, self._rebalancing)
-        self.directory = GroupAdmin(self.table, self.offsets)
+        self.directory = GroupAdmin(self.table, self.offsets, self.history)
 
     def configure(self, config: GroupConfig) -> None:
         """Apply new settings. Running timers keep their deadlines."""

@@ -6,6 +6,7 @@ The history helps operators to explain rebalances. No decision depends on it, an
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Collection
 from typing import Final, Protocol
 
 from ottla._common.member_events import MemberChange
@@ -46,7 +47,7 @@ class MemberHistory:
             reason: The reason that the client gave (KIP-800).
         """
         if len(group_id) > TEXT_LENGTH_MAX:
-            return  # bound the memory: a group id can be 32 KiB, and events are kept after their group is deleted
+            return  # bound the memory: a group id can be 32 KiB, and events are kept after their group has expired
         event = MemberEvent(
             time_ms=now.wall_ms,
             change=change.value,
@@ -57,6 +58,10 @@ class MemberHistory:
             reason=(reason or "")[:TEXT_LENGTH_MAX],
         )
         self._events.append((group_id, event))
+
+    def remove(self, group_ids: Collection[str]) -> None:
+        """Drop the events of groups that an administrator has deleted."""
+        self._events = deque((event for event in self._events if event[0] not in group_ids), maxlen=EVENTS_MAX)
 
     def of_group(self, group_id: str) -> tuple[MemberEvent, ...]:
         """Return the events of a group, oldest first."""

@@ -188,6 +188,7 @@ def offset_commit(group_id: str, topic: str, partition: int, value: OffsetCommit
 
 def offset_commit_tombstone(group_id: str, topic: str, partition: int) -> CoordinatorRecord:
     key, encoded_key = _offset_commit_key(group_id, topic, partition)
+    _offset_commit_key.cache_clear()  # deletions are rare, and the cache would keep the names
     return CoordinatorRecord(encoded_key, None, RecordContent(key, None))
 
 

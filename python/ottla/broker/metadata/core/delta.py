@@ -281,7 +281,7 @@ class MetadataDelta:
         resource = ConfigResource(TOPIC_RESOURCE, topic.name)
         if resource in self._configs.now:
             del self._configs.own()[resource]
-            self.changed_configs.add(resource)
+            self._note_config_change(resource)
 
     def _replay_config(self, record: ConfigRecord) -> None:
         resource = ConfigResource(record.resource_type, record.resource_name)
@@ -294,7 +294,14 @@ class MetadataDelta:
             self._configs.own()[resource] = read_only(values)
         else:
             self._configs.own().pop(resource, None)
-        self.changed_configs.add(resource)
+        self._note_config_change(resource)
+
+    def _note_config_change(self, resource: ConfigResource) -> None:
+        """The controller keeps one delta for its whole term, so a resource that came and went must leave no trace."""
+        if resource in self._configs.now or resource in self.base.configs:
+            self.changed_configs.add(resource)
+        else:
+            self.changed_configs.discard(resource)
 
     def _replay_register_broker(self, record: RegisterBrokerRecord) -> None:
         self._brokers.own()[record.broker_id] = BrokerRegistration.of(record)
