@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import uuid
+
 import pytest
 
 from ottla.streams import (
@@ -24,7 +26,7 @@ from ottla.streams.runtime.assignment import (
     encode_state,
 )
 from ottla.streams.runtime.layout import Layout, TaskId, plan_layout
-from ottla.streams.runtime.offset_metadata import decode_times, encode_times
+from ottla.streams.runtime.offset_metadata import changelog_marker, decode_times, encode_times, window_marker
 
 TASKS = [TaskId(0, partition) for partition in range(4)]
 CONFIG = StreamsConfig.parse({"application.id": "app"})
@@ -174,5 +176,20 @@ def test_stream_times_are_stored_in_offset_metadata() -> None:
     assert decode_times("in", text) == {"in": 5, "node/time": 9}
     assert decode_times("in", "AQAAAAAAAAAF") == {"in": 5}  # the format of Kafka Streams before 3.5
     assert decode_times("in", "something else") == {}
-    many = {f"{'n' * 100}{number}/time": 1 for number in range(100)}
-    assert decode_times("in", encode_times("in", times | many)) == {"in": 5}
+
+
+@pytest.mark.parametrize("stores", [30, 70, 200])
+def test_the_clocks_and_markers_of_many_stores_fit_the_offset_metadata(stores: int) -> None:
+    names = [f"KSTREAM-AGGREGATE-{number:010}" for number in range(stores)]
+    clocks = {f"{name}/{clock}": 1_800_000_000_000 + n for n, name in enumerate(names) for clock in ("time", "closed")}
+    markers = {window_marker(name): 60_000 for name in names}
+    markers |= dict(changelog_marker("cluster", name, uuid.uuid5(uuid.NAMESPACE_DNS, name)) for name in names)
+    text = encode_times("in", {"in": 5} | clocks | markers)
+    assert len(text) <= 4096
+    found = decode_times("in", text)
+    assert found["in"] == 5
+    if stores <= 70:
+        assert found == {"in": 5} | clocks | markers
+    else:  # a missing marker disables a check, so clocks are left out first
+        assert len(found) > 200
+        assert found.items() - {("in", 5)} < markers.items()

@@ -1,6 +1,7 @@
 """Encodes a task's clocks in committed offsets, so that the next owner knows which records are late. Sans-I/O.
 
-The format is that of Kafka's TopicPartitionMetadata: a version, the partition time, then named numbers.
+The format is that of Kafka's TopicPartitionMetadata: a version, the partition time, then named numbers. If that is too
+long for a broker, the named numbers are compressed, under a version that Kafka does not have.
 """
 
 from __future__ import annotations
@@ -16,11 +17,13 @@ from typing import Final
 from ottla.streams.records import NO_TIMESTAMP
 
 _VERSION: Final = 2
+_COMPRESSED: Final = 100
 _HEAD: Final = struct.Struct(">bq")
 _SIZE: Final = struct.Struct(">i")
 _TIME: Final = struct.Struct(">q")
 _TEXT_MAX: Final = 4_000
 """Brokers accept 4096 bytes by default (`offset.metadata.max.bytes`)."""
+_EXPANDED_BYTES_MAX: Final = 1 << 20
 
 
 def changelog_marker(cluster_id: str | None, topic: str, topic_id: uuid.UUID | None) -> tuple[str, int]:
@@ -37,15 +40,22 @@ def window_marker(store: str) -> str:
 
 
 def encode_times(topic: str, times: Mapping[str, int]) -> str:
-    """Encode the result of `Task.times` for the offset of one topic."""
-    head = _HEAD.pack(_VERSION, times.get(topic, NO_TIMESTAMP))
-    nodes = {name: time for name, time in times.items() if "/" in name}
-    parts = [_SIZE.pack(len(nodes))] if nodes else []
-    for name, time in nodes.items():
+    """Encode the result of `Task.times` for the offset of one topic.
+
+    The numbers of about 80 windowed stores fit. Beyond that, the last clocks are left out, and then the last markers.
+    """
+    time = times.get(topic, NO_TIMESTAMP)
+    entries = []
+    for name in sorted((name for name in times if "/" in name), key=lambda name: not name.startswith("/")):
         data = name.encode()
-        parts += [_SIZE.pack(len(data)), data, _TIME.pack(time)]
-    text = base64.b64encode(head + b"".join(parts)).decode()
-    return text if len(text) <= _TEXT_MAX else base64.b64encode(head).decode()
+        entries.append(_SIZE.pack(len(data)) + data + _TIME.pack(times[name]))
+    while True:
+        body = _SIZE.pack(len(entries)) + b"".join(entries) if entries else b""
+        if len(text := base64.b64encode(_HEAD.pack(_VERSION, time) + body)) > _TEXT_MAX:
+            text = base64.b64encode(_HEAD.pack(_COMPRESSED, time) + zlib.compress(body))
+        if len(text) <= _TEXT_MAX:
+            return text.decode()
+        del entries[len(entries) * _TEXT_MAX // len(text) :]
 
 
 def decode_times(topic: str, text: str) -> dict[str, int]:
@@ -54,7 +64,9 @@ def decode_times(topic: str, text: str) -> dict[str, int]:
     try:
         data = base64.b64decode(text, validate=True)
         version, time = _HEAD.unpack_from(data)
-        if version not in (1, _VERSION):
+        if version == _COMPRESSED:
+            data = data[: _HEAD.size] + zlib.decompressobj().decompress(data[_HEAD.size :], _EXPANDED_BYTES_MAX)
+        elif version not in (1, _VERSION):
             return {}
         if time != NO_TIMESTAMP:
             times[topic] = time
@@ -68,6 +80,6 @@ def decode_times(topic: str, text: str) -> dict[str, int]:
                 position += 4 + size
                 (times[name],) = _TIME.unpack_from(data, position)
                 position += 8
-    except (binascii.Error, struct.error, UnicodeDecodeError):
+    except (binascii.Error, struct.error, zlib.error, UnicodeDecodeError):
         return {}
     return times
