@@ -56,6 +56,15 @@ def test_a_row_seen_in_the_binlog_before_its_chunk_is_excluded() -> None:
     assert not snapshot.scans
 
 
+def test_a_pending_chunk_excludes_changes_that_are_no_longer_remembered(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("ottla.connect.connectors.changes.chunks._REMEMBERED", 2)
+    snapshot = Snapshot([A])
+    snapshot.pending = chunk(1, 2, 3, 4)
+    for number in (1, *range(10, 20), 3, *range(20, 30)):
+        snapshot.on_change(TABLE, {"id": number})
+    assert taken(snapshot) == rows(2, 4)
+
+
 def test_a_change_from_before_a_signal_does_not_exclude_its_row() -> None:
     snapshot = Snapshot([B])
     snapshot.on_change(TABLE, {"id": 1})

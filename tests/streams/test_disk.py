@@ -76,6 +76,25 @@ def test_a_long_range_is_complete_and_ordered(tmp_path: Path) -> None:
     database.close()
 
 
+def test_more_rows_than_one_statement_takes_are_written_prefetched_and_scanned_after_a_restart(tmp_path: Path) -> None:
+    rows = {b"%05d" % n: b"%d" % n * (1000 if n % 100 == 1 else 1) for n in range(2_550)}
+    deleted = list(rows)[::2]
+    for values in rows, dict.fromkeys(deleted):
+        database = TaskDatabase(tmp_path)
+        database.key_values("keys").put_all(list(values), list(values.values()))
+        windows = database.windows("windows", 1_000, aligned=True)
+        windows.put_all(list(values), [0] * len(values), list(values.values()))
+        database.commit({})
+        database.close()
+    database = TaskDatabase(tmp_path)
+    store, kept = database.key_values("keys"), sorted(rows.items())[1::2]
+    store.prefetch(rows)
+    assert [(key, value) for key in rows if (value := store.get(key)) is not None] == kept
+    assert list(store.range(None, None, reverse=True)) == kept[::-1]
+    assert [row[1:] for row in database.windows("windows", 1_000, aligned=True).fetch_all(0, 0)] == kept
+    database.close()
+
+
 def test_a_snapshot_goes_through_an_object_store(tmp_path: Path) -> None:
     snapshots = Snapshots("memory:///", "app", interval_ms=0)
     assert snapshots._store is not None
