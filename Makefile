@@ -208,6 +208,9 @@ profile: compat-tools .venv/.group-bench
 	PATH="$(CURDIR)/.tools/cargo/bin:$$PATH" $(BIN)/python -m bench.profile --jars .tools/java/lib $(PROFILE_ARGS)
 
 soak: $(NATIVE) compat-tools
+	@seed=$${SOAK_SEED:-$$($(BIN)/python -c 'import secrets; print(secrets.randbelow(1 << 30))')} && \
+	  echo "SOAK_SEED=$$seed replication_sim quorum_sim" && \
+	  OTTLA_SIM_FIRST_SEED=$$seed OTTLA_SIM_RUNS=$(SOAK_SECONDS) $(CARGO_TEST) --test replication_sim --test quorum_sim
 	SOAK_SECONDS=$(SOAK_SECONDS) $(BIN)/python -m pytest -m soak -p no:unraisableexception --ignore tests/wheel $(PYTEST_ARGS)
 	$(MAKE) --no-print-directory WHEEL_TESTS="$(OURS)" $(PYTHONS:%=test-wheel-%)
 	$(MAKE) --no-print-directory test-portable

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import secrets
 import signal
 from collections.abc import Iterator
 from pathlib import Path
@@ -65,6 +66,15 @@ def wire(broker: EmbeddedBroker) -> Iterator[Wire]:
 @pytest.fixture
 def data_dir(tmp_path: Path) -> Path:
     return tmp_path / "data"
+
+
+@pytest.fixture
+def fresh_seed(request: pytest.FixtureRequest, capsys: pytest.CaptureFixture[str]) -> int:
+    """A new seed for a soak test, printed even if the test passes or hangs. `SOAK_SEED` repeats one."""
+    seed = int(os.environ.get("SOAK_SEED") or secrets.randbelow(1 << 30))
+    with capsys.disabled():
+        print(f"\nSOAK_SEED={seed} {request.node.nodeid}", flush=True)
+    return seed
 
 
 def kind(nodeid: str) -> str:

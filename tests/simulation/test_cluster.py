@@ -6,7 +6,6 @@
 from __future__ import annotations
 
 import os
-import random
 import re
 import subprocess
 import sys
@@ -105,7 +104,7 @@ def test_a_shortcut_in_the_fencing_of_diskless_leaders_loses_records(bug: str) -
     [(), ("--harsh",), ("--storage", "tiered"), ("--storage", "diskless")],
     ids=["mild", "harsh", "tiered", "diskless"],
 )
-def test_fresh_seeds(options: tuple[str, ...]) -> None:
+def test_fresh_seeds(options: tuple[str, ...], fresh_seed: int) -> None:
     count = int(os.environ.get("SOAK_SECONDS", "300")) // SEED_S // 4
-    found = simulate(random.randrange(1 << 30), "--count", str(count), *options)
+    found = simulate(fresh_seed, "--count", str(count), *options)
     assert found.returncode == 0, found.stdout + found.stderr

@@ -9,6 +9,7 @@ import sys
 
 import pytest
 
+from tests.kit.seeds import soak_seeds
 from tests.simulation.controller.world import World
 
 SEEDS = 8
@@ -38,14 +39,24 @@ def live(seed: int, *, elr: bool) -> World:
     return world
 
 
-@pytest.mark.parametrize("elr", [False, True])
-def test_nothing_acknowledged_is_lost_and_the_cluster_converges(elr: bool) -> None:
-    for seed in range(SEEDS):
+def run_seeds(seeds: range, *, elr: bool) -> None:
+    for seed in seeds:
         try:
             world = live(seed, elr=elr)
         except AssertionError as broken:
             raise AssertionError(f"python -m tests.simulation.test_controller {seed} {int(elr)}") from broken
         assert sum(map(len, world.acknowledged.values())) > 50
+
+
+@pytest.mark.parametrize("elr", [False, True])
+def test_nothing_acknowledged_is_lost_and_the_cluster_converges(elr: bool) -> None:
+    run_seeds(range(SEEDS), elr=elr)
+
+
+@pytest.mark.soak
+@pytest.mark.parametrize("elr", [False, True])
+def test_fresh_seeds(elr: bool, fresh_seed: int) -> None:
+    run_seeds(soak_seeds(fresh_seed, 300), elr=elr)
 
 
 def test_a_seed_reproduces_the_same_run() -> None:

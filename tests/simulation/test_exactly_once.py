@@ -18,6 +18,7 @@ from hypothesis import strategies as st
 
 from ottla._protocol.messages.offset_fetch import OffsetFetchRequestGroup, OffsetFetchRequestTopics
 from ottla.errors import ErrorCode
+from tests.kit.seeds import soak_seeds
 from tests.simulation.application import GROUP, PARTITIONS, Application, Client, Disconnected, GivenUp
 from tests.simulation.broker import INPUT, NEW_RULES, OLD_RULES, Answer, SimBroker
 
@@ -172,6 +173,17 @@ class World:
     phases=[Phase.explicit, Phase.reuse, Phase.generate],
 )
 def test_every_number_is_copied_once(tmp_path: Path, seed: int) -> None:
+    simulate(tmp_path, seed)
+
+
+@pytest.mark.soak
+def test_fresh_seeds(tmp_path: Path, fresh_seed: int) -> None:
+    for seed in soak_seeds(fresh_seed, 100):
+        print("seed", seed)
+        simulate(tmp_path, seed)
+
+
+def simulate(tmp_path: Path, seed: int) -> None:
     world = World(tmp_path / f"{seed}-{next(RUNS)}", seed)
     try:
         for _ in range(EVENTS):

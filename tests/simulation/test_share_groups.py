@@ -11,6 +11,7 @@ from __future__ import annotations
 from collections import Counter
 from random import Random
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -19,6 +20,7 @@ from ottla.broker.share.core.coordinator.config import ShareCoordinatorConfig
 from ottla.broker.share.core.partition import FetchedBatch, PersistedBatch, SharePartition, ShareSettings, StateWrite
 from ottla.broker.share.core.records import RecordState
 from ottla.errors import ErrorCode, KafkaError
+from tests.kit.seeds import soak_seeds
 from tests.kit.share_lab import ShareLab
 
 MEMBERS = ("a", "b", "c")
@@ -193,6 +195,17 @@ def run_offsets(leader: SharePartition) -> list[int]:
 @given(seed=st.integers(0, 2**32 - 1))
 @settings(max_examples=100, deadline=None)
 def test_every_record_is_finished_once(seed: int) -> None:
+    simulate(seed)
+
+
+@pytest.mark.soak
+def test_fresh_seeds(fresh_seed: int) -> None:
+    for seed in soak_seeds(fresh_seed, 2000):
+        print("seed", seed)
+        simulate(seed)
+
+
+def simulate(seed: int) -> None:
     world = World(seed)
     for _ in range(EVENTS):
         if world.rng.random() < 0.05:

@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from tests.kit import tables
+from tests.kit.seeds import soak_seeds
 
 READERS = tables.by_pyiceberg, tables.by_polars
 MODES = pytest.mark.parametrize("upsert", [False, True], ids=["append", "upsert"])
@@ -29,7 +30,16 @@ def test_a_kill_at_every_step(tmp_path: Path) -> None:
 
 
 @MODES
-@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.soak) for seed in range(1, 40))])
-def test_two_competing_writers(tmp_path: Path, upsert: bool, seed: int) -> None:
-    for topic in tables.compete(tmp_path, seed, upsert=upsert, steps=60 if seed else 20):
+def test_two_competing_writers(tmp_path: Path, upsert: bool) -> None:
+    for topic in tables.compete(tmp_path, 0, upsert=upsert, steps=20):
         topic.check(tmp_path, READERS, upsert=upsert, is_complete=False)
+
+
+@MODES
+@pytest.mark.soak
+def test_fresh_seeds(tmp_path: Path, upsert: bool, fresh_seed: int) -> None:
+    for seed in soak_seeds(fresh_seed, 40):
+        print("seed", seed)
+        (location := tmp_path / str(seed)).mkdir()
+        for topic in tables.compete(location, seed, upsert=upsert, steps=60):
+            topic.check(location, READERS, upsert=upsert, is_complete=False)

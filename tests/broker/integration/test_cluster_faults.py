@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import random
 import shutil
 import subprocess
 import sys
@@ -16,10 +15,10 @@ import pytest
 @pytest.mark.skipif(os.geteuid() != 0 or not shutil.which("ip"), reason="network namespaces need root and iproute2")
 @pytest.mark.parametrize(("brokers", "voters"), [(3, 3), (5, 3), (5, 5)])
 def test_no_anomaly_under_kills_freezes_network_partitions_and_full_disks(
-    brokers: int, voters: int, tmp_path: Path
+    brokers: int, voters: int, tmp_path: Path, fresh_seed: int
 ) -> None:
     seconds = int(os.environ.get("SOAK_SECONDS", "300"))
-    options = f"--brokers {brokers} --voters {voters} --seconds {seconds} --seed {random.randrange(1 << 20)}".split()
+    options = f"--brokers {brokers} --voters {voters} --seconds {seconds} --seed {fresh_seed}".split()
     subprocess.run(
         [sys.executable, "-m", "tests.kit.faults.run", tmp_path, *options], check=True, timeout=seconds + 900
     )

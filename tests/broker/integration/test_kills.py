@@ -16,8 +16,6 @@ def test_acknowledged_data_survives_a_few_kills(tmp_path: Path) -> None:
 
 
 @pytest.mark.soak
-def test_acknowledged_data_survives_many_kills(tmp_path: Path) -> None:
-    seed = int.from_bytes(os.urandom(4), "big")
-    print("seed", seed)
+def test_acknowledged_data_survives_many_kills(tmp_path: Path, fresh_seed: int) -> None:
     seconds = float(os.environ.get("SOAK_SECONDS", "60"))
-    assert battle(tmp_path / "data", seed=seed, kills=1 << 30, seconds=seconds) > 0
+    assert battle(tmp_path / "data", seed=fresh_seed, kills=1 << 30, seconds=seconds) > 0

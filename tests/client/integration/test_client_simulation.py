@@ -25,6 +25,7 @@ from ottla.testing.cluster import LocalCluster, free_ports
 from ottla.testing.embedded import SETTINGS
 from ottla.testing.faults import Faults
 from ottla.testing.inspector import Inspector
+from tests.kit.seeds import soak_seeds
 from tests.kit.waiting import wait_until
 
 KEYS = 7
@@ -146,15 +147,26 @@ def add_fault(faults: Faults, chance: random.Random) -> None:
         faults.drop(api, is_carried_out=kind == 2)
 
 
-@pytest.mark.parametrize("seed", [0, 1, 2, *(pytest.param(seed, marks=pytest.mark.soak) for seed in range(3, 40))])
+@pytest.mark.parametrize("seed", range(3))
 @pytest.mark.slow
 def test_through_lost_requests_and_restarts(seed: int) -> None:
+    lose_requests_and_restart(seed, rounds=12)
+
+
+@pytest.mark.soak
+def test_fresh_seeds(fresh_seed: int) -> None:
+    for seed in soak_seeds(fresh_seed, 37):
+        print("seed", seed)
+        lose_requests_and_restart(seed, rounds=30)
+
+
+def lose_requests_and_restart(seed: int, *, rounds: int) -> None:
     chance = random.Random(seed)
     with ottla.embedded(faults=True, port=free_ports(1)[0], settings=SHORT_SESSIONS) as broker:
         pipeline = Pipeline(broker.bootstrap_servers, seed)
 
         def disturb() -> None:
-            for _ in range(12 if seed < 3 else 30):
+            for _ in range(rounds):
                 for _ in range(3):
                     add_fault(broker.faults, chance)
                 if chance.random() < 0.08:

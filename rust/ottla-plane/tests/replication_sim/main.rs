@@ -4,7 +4,8 @@
 //!
 //! A failing run prints its seed. To rerun it:
 //! `OTTLA_SIM_SEED=<seed> cargo test -p ottla-plane --test replication_sim`.
-//! Otherwise, `OTTLA_SIM_RUNS` sets the number of seeds.
+//! Otherwise, `OTTLA_SIM_RUNS` sets the number of seeds,
+//! and `OTTLA_SIM_FIRST_SEED` the first.
 
 #[allow(dead_code, reason = "the quorum's simulation uses all of it")]
 #[path = "../../../ottla-quorum/tests/quorum_sim/chance.rs"]
@@ -28,11 +29,12 @@ fn number(name: &str) -> Option<u64> {
 }
 
 fn seeds() -> Vec<u64> {
+    let first = number("OTTLA_SIM_FIRST_SEED").unwrap_or(0);
     match number("OTTLA_SIM_SEED") {
         Some(seed) => vec![seed],
         // Regression seeds. 2590: a follower lost an epoch's start offset. 7599: a lost sector ended inside a batch's
         // length field. 8362: syncing a rolled segment moved the recovery point above a truncation.
-        None => (0..number("OTTLA_SIM_RUNS").unwrap_or(200))
+        None => (first..first + number("OTTLA_SIM_RUNS").unwrap_or(200))
             .chain([2590, 7599, 8362])
             .collect(),
     }

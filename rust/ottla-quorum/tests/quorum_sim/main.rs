@@ -3,7 +3,8 @@
 //! makes progress once the faults stop.
 //!
 //! A failing run prints its seed. `OTTLA_SIM_SEED=<seed> cargo test -p ottla-quorum --test quorum_sim` runs only that
-//! seed, for each number of voters. Otherwise `OTTLA_SIM_RUNS` sets the number of seeds.
+//! seed, for each number of voters. Otherwise `OTTLA_SIM_RUNS` sets the number of seeds,
+//! and `OTTLA_SIM_FIRST_SEED` the first.
 
 mod chance;
 mod cluster;
@@ -19,9 +20,10 @@ fn number(name: &str) -> Option<u64> {
 }
 
 fn seeds() -> Vec<u64> {
+    let first = number("OTTLA_SIM_FIRST_SEED").unwrap_or(0);
     match number("OTTLA_SIM_SEED") {
         Some(seed) => vec![seed],
-        None => (0..number("OTTLA_SIM_RUNS").unwrap_or(40)).collect(),
+        None => (first..first + number("OTTLA_SIM_RUNS").unwrap_or(40)).collect(),
     }
 }
 

@@ -131,9 +131,9 @@ class Member(threading.Thread):
 
 
 @pytest.mark.soak
-def test_groups_survive_any_number_of_kills(tmp_path: Path) -> None:
+def test_groups_survive_any_number_of_kills(tmp_path: Path, fresh_seed: int) -> None:
     ends_s = time.monotonic() + float(os.environ.get("SOAK_SECONDS", "30"))
-    chance = random.Random(7)
+    chance = random.Random(fresh_seed)
     kills = 0
     with BrokerProcess(tmp_path / "data") as broker:
         with Wire(broker.port) as wire:
