@@ -7,7 +7,7 @@
 #   make simulation   200 simulated clusters, and the planted bugs that they must find
 #   make check        formatters, types, lints, spelling and dependencies
 #   make docs         the documentation site and its examples; `make test-site` checks its search in a browser
-#   make coverage     line coverage of the Python package; `make hooks` installs the pre-commit hooks
+#   make coverage     line and branch coverage of the Python package; `make hooks` installs the pre-commit hooks
 #   make check-wheel  the installed wheel, on each of PYTHONS
 #   make test-wheel   the CLI, client and Streams tests against that wheel, on the newest Python
 #   make compat       other projects' clients; `make connect` real databases and other servers
@@ -243,10 +243,11 @@ fuzz: $(NATIVE) $(TEST_DEPS) .venv/.group-fuzz
 	    -max_total_time=$(FUZZ_SECONDS) -max_len=4096 -rss_limit_mb=1024 || exit 1; done
 
 # A reported figure, not a gate: tracing slows the servers down, so a test with a deadline may fail here.
+# With Python 3.14 it runs faster, because branches need no trace function there.
 coverage: $(NATIVE) $(TEST_DEPS) .venv/.group-coverage
 	-$(BIN)/python -m pytest -m "$(ORDINARY) and not alone" $(OURS) --numprocesses $(TEST_WORKERS) --cov --cov-report= $(PYTEST_ARGS)
 	$(BIN)/coverage html --quiet --directory target/coverage
-	@echo "Line coverage: $$($(BIN)/coverage report --format total) %. Details: target/coverage/index.html"
+	@echo "Coverage of lines and branches: $$($(BIN)/coverage report --format total) %. Details: target/coverage/index.html"
 
 hooks: $(CHECK_DEPS) .venv/.group-hooks
 	$(BIN)/pre-commit install

@@ -80,6 +80,7 @@ nav:
       - benchmarks.md
       - performance.md
       - performance-appendix.md
+      - thresholds.md
       - documentation.md
       - Reporting a vulnerability: reporting.md
       - Decisions:

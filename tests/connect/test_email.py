@@ -78,6 +78,12 @@ def test_a_digest_that_is_too_large_is_split(server: Mailboxes) -> None:
     assert [record.offset for record, _ in context.reported] == [4]
 
 
+def test_more_records_than_a_digest_takes_are_all_sent(server: Mailboxes, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("ottla.connect.connectors.email.DIGEST_RECORDS_MAX", 2)
+    send(server, list("abcde"), digest_interval_ms=60_000)
+    assert [mail.get_content().split() for _, mail in server.mails] == [["a", "b"], ["c", "d"], ["e"]]
+
+
 def test_a_policy_of_the_server_skips_no_record(server: Mailboxes) -> None:
     server.replies["data"] = "554 5.7.1 the sender is not verified"
     with pytest.raises(ConnectError, match="not verified"):

@@ -1,6 +1,6 @@
 """The broker beyond the sizes at which it takes another path, with a restart there. See docs/thresholds.md.
 
-The constants have their real values.
+The constants have their real values, unless a test lowers them.
 """
 
 from __future__ import annotations
@@ -12,6 +12,7 @@ from pathlib import Path
 
 import pytest
 
+import ottla
 from ottla._native import build_batch
 from ottla._protocol.messages.alter_replica_log_dirs import (
     AlterReplicaLogDir,
@@ -21,10 +22,11 @@ from ottla._protocol.messages.alter_replica_log_dirs import (
 from ottla._protocol.messages.init_producer_id import InitProducerIdRequest
 from ottla._protocol.messages.produce import PartitionProduceData, ProduceRequest, TopicProduceData
 from ottla._protocol.versions import ApiKey
-from ottla.client import AlterOperation, OffsetAndMetadata, ResourceType, TopicPartition
+from ottla.client import AlterOperation, NewTopic, OffsetAndMetadata, ResourceType, TopicPartition
 from ottla.client.sync import Admin, Consumer, Producer
 from ottla.errors import ErrorCode
 from ottla.testing.broker import BrokerProcess
+from tests.kit.groups.wire_members import commit
 from tests.kit.sharer import ACCEPT, REJECT, Sharer, configure
 from tests.kit.transactional import TransactionalProducer
 from tests.kit.waiting import wait_until
@@ -116,6 +118,29 @@ def test_thousands_of_pipelined_batches_in_more_segments_than_files_are_open(bro
     assert len(list((broker.data_dir / "segments-0").glob("*.log"))) > 300
     for wire in restarts(broker):
         assert wire.values("segments") == wire.values("one") == values
+
+
+@pytest.mark.parametrize("is_last", [False, True], ids=["followed", "last"])
+def test_corruption_of_more_than_a_mib_is_a_torn_write_only_at_the_end(broker: BrokerProcess, is_last: bool) -> None:
+    with Wire(broker.port) as wire:
+        wire.create("t")
+        for value in (b"first", b"x" * 3 * MIB, *[b"acknowledged"] * (not is_last)):
+            assert wire.produce("t", value).error_code is ErrorCode.NONE
+    broker.kill()
+    (segment,) = (broker.data_dir / "t-0").glob("*.log")
+    for index in (broker.data_dir / "t-0").glob("*index"):  # which would lead past the corrupt batch
+        index.unlink()
+    with segment.open("r+b") as file:
+        file.seek(5 * MIB // 2)
+        file.truncate() if is_last else file.write(b"y")
+    size_bytes = segment.stat().st_size
+    broker.start()
+    with Wire(broker.port) as wire:
+        if is_last:
+            assert wire.values("t") == [b"first"]
+        else:
+            assert wire.fetch("t").error_code is ErrorCode.KAFKA_STORAGE_ERROR
+            assert segment.stat().st_size == size_bytes
 
 
 def test_compaction_of_several_mib_and_of_more_keys_than_its_map_holds(data_dir: Path) -> None:
@@ -267,3 +292,51 @@ def test_clients_with_more_bytes_than_a_request_or_a_poll_takes(broker: BrokerPr
                     received.append((record.partition, record.key))
             consumer.commit()
     assert sorted(received, key=lambda each: each[0]) == sorted(sent)
+
+
+def test_a_follower_that_lags_by_thousands_of_appends_and_many_isr_changes(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("ottla.broker.replication.runtime.PROPOSALS_MAX", 2)
+    monkeypatch.setattr("ottla.broker.replication.manager.PARTITIONS_PER_CALL", 2)
+    monkeypatch.setattr("ottla.broker.controller.core.partition_control.ELECTIONS_MAX", 2)
+    values = [b"%d" % n for n in range(4_200)]
+    with ottla.embedded(brokers=2, settings={"leader.imbalance.check.interval.seconds": "1"}) as cluster:
+        first, second = cluster.brokers.values()
+        cluster.admin.topics.create(
+            [NewTopic(name="t", assignments=[(1, 2)] * 7, configs={"min.insync.replicas": "2"})]
+        )
+
+        def is_led_by(node_id: int, *, isr: int) -> bool:
+            (topic,) = cluster.admin.topics.describe("t")
+            return all((each.leader_id, len(each.isr)) == (node_id, isr) for each in topic.partitions.values())
+
+        with Wire(first.port) as wire:
+            wait_until(lambda: wire.produce("t", values[0]).error_code is ErrorCode.NONE)
+            second.stop()
+            for value in values[1:]:
+                assert wire.produce("t", value, acks=1).error_code is ErrorCode.NONE
+            assert wire.fetch("t").high_watermark == 1
+            second.start()
+            wait_until(lambda: wire.fetch("t").high_watermark == len(values))
+        wait_until(lambda: is_led_by(1, isr=2))
+        first.stop()
+        with Wire(second.port) as wire:
+            wait_until(lambda: wire.fetch("t").high_watermark == len(values))
+            assert wire.values("t") == values
+        first.start()
+        wait_until(lambda: is_led_by(1, isr=2))
+
+
+def test_commits_of_more_topics_than_a_grant_holds_and_share_offsets_in_parts(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("ottla.broker.groups.commit_grants.TOPICS_MAX", 2)
+    monkeypatch.setattr("ottla.broker.groups.share.runtime.SMALL_ITEMS_MAX", 2)
+    with ottla.embedded(settings=SETTINGS) as broker:
+        topics = [broker.create_topic(partitions=3) for _ in range(4)]
+        starts = {TopicPartition(topic, index): 10 * n + index for n, topic in enumerate(topics) for index in range(3)}
+        broker.admin.groups.set_share_offsets("shared", starts)
+        with Wire(broker.port) as wire:
+            for offset in range(3):
+                assert {commit(wire, "g", offset, topic=topic) for topic in topics} == {ErrorCode.NONE}
+        broker.kill()
+        broker.start()
+        assert [each.offset for each in broker.admin.offsets.committed("g").values()] == [2] * 4
+        assert broker.admin.groups.share_offsets("shared") == starts

@@ -15,6 +15,7 @@ from ottla._protocol.messages.incremental_alter_configs import (
     IncrementalAlterConfigsRequest,
 )
 from ottla._protocol.versions import ApiKey
+from ottla.client.sync import Admin
 from ottla.errors import ErrorCode
 from ottla.testing.broker import BrokerProcess
 from tests.kit.sharer import ACCEPT, GROUP_CONFIGS, REJECT, Sharer, configure
@@ -91,6 +92,32 @@ def test_records_that_expand_greatly_are_copied_in_several_writes(broker: Broker
             wait_until(lambda: wire.fetch("dlq.t").high_watermark >= 20)
     found = letters(broker, 20)
     assert (offsets(found), {len(value or b"") for _, value, _ in found}) == (list(range(4, 24)), {900_000})
+
+
+def test_only_a_record_that_is_too_large_for_the_topic_loses_its_content(broker: BrokerProcess) -> None:
+    with Wire(broker.port) as wire:
+        wire.delete("dlq.t")
+        wire.create_with("dlq.t", errors_deadletterqueue_group_enable="true", max_message_bytes="2000")
+        configure(wire, GROUP, errors_deadletterqueue_copy_record_enable="true")
+        assert wire.produce("t", bytes(3_000), b"after").error_code is ErrorCode.NONE
+    with Sharer(broker, GROUP, "t") as member:
+        assert member.fetch() == [(0, 5, 1)]
+        assert member.acknowledge(3, 5, REJECT) is ErrorCode.NONE
+    found = letters(broker, 3)
+    assert (offsets(found), [value for _, value, _ in found]) == ([3, 4, 5], [b"3", None, b"after"])
+    wait_until(lambda: "dead_letter_without_content" in broker.output_path.read_text())
+
+
+def test_held_records_are_archived_once_the_group_has_no_dead_letter_topic(broker: BrokerProcess) -> None:
+    with Wire(broker.port) as wire, Sharer(broker, GROUP, "t") as member:
+        wire.delete("dlq.t")
+        assert member.fetch() == [(0, 3, 1)]
+        assert member.acknowledge(0, 3, REJECT) is ErrorCode.NONE
+        wait_until(lambda: "dead_letters_not_written" in broker.output_path.read_text())
+        configure(wire, GROUP, errors_deadletterqueue_topic_name="")
+        with Admin(broker.bootstrap_servers) as admin:
+            wait_until(lambda: list(admin.groups.share_offsets(GROUP).values()) == [4])
+    wait_until(lambda: "dead_letters_skipped" in broker.output_path.read_text())
 
 
 def test_a_record_is_held_until_its_dead_letter_is_written(broker: BrokerProcess) -> None:

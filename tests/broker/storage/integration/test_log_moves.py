@@ -97,3 +97,16 @@ def test_a_throttled_move_can_be_cancelled_and_survives_crashes(broker: BrokerPr
     broker.start()
     wait_until(lambda: places(broker, "t") == {"a": False})
     wait_values(broker, "t", VALUES)
+
+
+def test_a_failed_move_deletes_only_its_copy(broker: BrokerProcess, tmp_path: Path) -> None:
+    limit(broker, "10")
+    assert move(broker, "t", "b") is ErrorCode.NONE
+    (tmp_path / "b/t-0").mkdir()
+    (tmp_path / "b/t-0/foreign").touch()
+    limit(broker, None)
+    wait_until(lambda: "log_not_moved" in broker.output_path.read_text())
+    wait_until(lambda: [path.name for path in (tmp_path / "b").glob("t-0*")] == ["t-0"])
+    assert (tmp_path / "b/t-0/foreign").exists()
+    assert places(broker, "t") == {"a": False}
+    wait_values(broker, "t", VALUES)
