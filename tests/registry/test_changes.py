@@ -73,6 +73,16 @@ def test_deletion_takes_two_steps_and_versions_are_not_reused() -> None:
     rejected(40403, lambda: topic.state.with_id(1))
 
 
+@pytest.mark.parametrize("subject", ["a", ":.other:a"])
+def test_the_id_of_a_deleted_schema_is_not_issued_again_after_a_compaction(subject: str) -> None:
+    topic, restarted = Topic(), Topic()
+    topic.register(subject, INT)
+    for permanent in (False, True):
+        topic.apply(changes.delete_subject(topic.state, subject, permanent=permanent))
+    restarted.apply(Change(None, [(key, value) for key, value in topic.log.items() if value is not None]))
+    assert restarted.register(subject, TEXT) == (2, 1)
+
+
 def test_a_referenced_schema_cannot_be_deleted() -> None:
     topic = Topic()
     topic.register("n", '{"type": "record", "name": "N", "fields": []}')

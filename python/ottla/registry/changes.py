@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any, Final
 
+from ottla._common.issued_ids import encode_issued_ids
 from ottla.registry.contexts import DEFAULT_CONTEXT, GLOBAL_SCOPE, context_of, scopes, split
 from ottla.registry.errors import (
     RegistryError,
@@ -273,9 +274,9 @@ def _with_id(state: Subjects, record: SchemaRecord) -> SchemaRecord:
     for other in state.with_text(record.schema, context):
         if (other.schema_type, other.references, other.extra) == (record.schema_type, record.references, record.extra):
             return replace(record, id=other.id, stored_guid=other.stored_guid)
-    if state.max_ids.get(context, 0) >= VERSION_MAX:
+    if state.highest_id(context) >= VERSION_MAX:
         raise not_permitted(f"The context {context} has used its highest id, {VERSION_MAX}")
-    return replace(record, id=state.max_ids.get(context, 0) + 1)
+    return replace(record, id=state.highest_id(context) + 1)
 
 
 def _may_write(state: Subjects, subject: str | None) -> None:
@@ -298,7 +299,7 @@ def delete_version(state: Subjects, subject: str, version: int, *, permanent: bo
     _reject_if_referenced(state, [record], permanent=permanent)
     if not permanent:
         return Change(record.version, [record.as_deleted().encode()])
-    records: Records = [(encode_key(SCHEMA, subject, record.version), None)]
+    records: Records = [*_keep_ids_issued(state, [record]), (encode_key(SCHEMA, subject, record.version), None)]
     last = len(state.of(subject, deleted=True)) == 1
     return Change(record.version, records + (_delete_settings(state, subject) if last else []))
 
@@ -317,12 +318,20 @@ def delete_subject(state: Subjects, subject: str, *, permanent: bool = False) ->
     gone = everything if permanent else alive
     _reject_if_referenced(state, gone, permanent=permanent, within=subject)
     if permanent:
-        records: Records = [(encode_key(SCHEMA, subject, r.version), None) for r in reversed(gone)]
+        records = _keep_ids_issued(state, gone)
+        records += [(encode_key(SCHEMA, subject, r.version), None) for r in reversed(gone)]
         records += _delete_settings(state, subject)
     else:
         value = to_json({"subject": subject, "version": gone[-1].version}).encode()
         records = [(encode_key(DELETE_SUBJECT, subject), value)]
     return Change([r.version for r in gone], records)
+
+
+def _keep_ids_issued(state: Subjects, deleted: Sequence[SchemaRecord]) -> Records:
+    """Record the highest id if it is among the deleted ones. After a compaction, no other record would have it."""
+    context = context_of(deleted[0].subject)
+    highest_id = state.highest_id(context)
+    return [encode_issued_ids(highest_id, context)] if any(record.id == highest_id for record in deleted) else []
 
 
 def _reject_if_referenced(

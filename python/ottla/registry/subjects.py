@@ -9,6 +9,7 @@ from dataclasses import dataclass, field, replace
 from functools import lru_cache
 from typing import Any, Final
 
+from ottla._common.issued_ids import ISSUED_IDS
 from ottla.registry.contexts import DEFAULT_CONTEXT, context_of, qualify, scopes, split
 from ottla.registry.errors import (
     RegistryError,
@@ -25,6 +26,7 @@ from ottla.registry.records import (
     CONTEXT,
     DELETE_SUBJECT,
     MODE,
+    NOOP,
     SCHEMA,
     SchemaRecord,
     SchemaReference,
@@ -64,6 +66,8 @@ class Subjects:
     """All contexts but the default one."""
     max_ids: dict[str, int] = field(default_factory=dict)
     """The highest id in each context."""
+    issued_ids: dict[str, int] = field(default_factory=dict)
+    """The highest id that a deleted or lost schema may have had, by context. "" stands for all contexts."""
     _by_id: dict[tuple[str, int], set[tuple[str, int]]] = field(default_factory=dict)
     """Subjects and versions, by context and id."""
     _by_guid: dict[str, set[tuple[str, int]]] = field(default_factory=dict)
@@ -87,6 +91,8 @@ class Subjects:
             self._remove(key["subject"], key["version"])
             if record is not None:
                 self._add(record)
+        elif keytype == NOOP and value is not None and (subject or "").startswith(ISSUED_IDS):
+            self.issued_ids[key["subject"].removeprefix(ISSUED_IDS)] = int(value["id"])
         elif keytype == CONTEXT:
             (self.contexts.discard if value is None else self.contexts.add)(key["context"])
         elif keytype == CONFIG:
@@ -106,6 +112,10 @@ class Subjects:
             for record in list(self.records(deleted=True)):
                 if record.deleted and subject in (None, record.subject):
                     self._remove(record.subject, record.version)
+
+    def highest_id(self, context: str) -> int:
+        """Return the highest id that may have been issued in a context."""
+        return max(self.max_ids.get(context, 0), self.issued_ids.get(context, 0), self.issued_ids.get("", 0))
 
     def _indexes(self, record: SchemaRecord) -> list[tuple[dict[Any, set[tuple[str, int]]], object]]:
         by_id = (context_of(record.subject), record.id)

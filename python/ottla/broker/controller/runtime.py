@@ -139,6 +139,7 @@ class ControllerRuntime:
         self._committed = MetadataDelta()
         self._bootstrap: Sequence[MetadataRecord] = ()
         """Bootstrap records from the tool that formatted the directory. A new cluster copies them into its log."""
+        self._wall_clock = wall_clock
         self._offset = -1
         self._epoch = -1
         self._controller: Controller | None = None
@@ -444,6 +445,9 @@ class ControllerRuntime:
             random=self._random,
             now_ms=self._monotonic_ms(),
         )
+        if image.brokers:
+            # This may be a copy of the metadata log, whose original has issued the next ids.
+            controller.producer_ids.id_min = history.unused_producer_id(self._wall_clock())
         controller.features.connected = lambda: {i: h.features for i, h in self.voters.connected.items() if h.endpoints}
         if self._predecessor is not None:
             # Count the session timeout of the previous leader's broker from that node's last message. Otherwise, its

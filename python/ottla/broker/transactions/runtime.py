@@ -22,6 +22,7 @@ from ottla.broker.coordinator.coordinated_topic import CoordinatedTopic
 from ottla.broker.coordinator.core.shard import TransactionEnd
 from ottla.broker.coordinator.runtime import CoordinatorRuntime
 from ottla.broker.metadata.core.features import TRANSACTION_VERSION_FEATURE
+from ottla.broker.metadata.core.history import first_producer_id
 from ottla.broker.metadata.core.image import MetadataImage
 from ottla.broker.metadata.runtime import Published
 from ottla.broker.network.pending_reply import Get, PendingReply
@@ -309,4 +310,5 @@ def transaction_config(config: BrokerConfig, image: MetadataImage) -> Transactio
         ),
         add_partitions_to_txn_retry_backoff_max_ms=config.integer("add.partitions.to.txn.retry.backoff.max.ms"),
         transaction_version=image.features.get(TRANSACTION_VERSION_FEATURE, 0),
+        first_producer_id=first_producer_id(image.configs),
     )

@@ -21,13 +21,15 @@ class ProducerIdControl:
     def __init__(self, metadata: MetadataDelta, cluster: ClusterControl) -> None:
         self._metadata = metadata
         self._cluster = cluster
+        self.id_min = 0
+        """The next block starts here, or later."""
 
     def allocate(self, request: AllocateProducerIdsRequest) -> ControllerResult[AllocateProducerIdsResponse]:
         try:
             self._cluster.check_broker_epoch(request.broker_id, request.broker_epoch)
         except KafkaError as rejected:
             return ControllerResult(response=AllocateProducerIdsResponse(error_code=rejected.code))
-        start = self._metadata.next_producer_id
+        start = max(self._metadata.next_producer_id, self.id_min)
         if start > _PRODUCER_ID_MAX - BLOCK_LENGTH:
             return ControllerResult(response=AllocateProducerIdsResponse(error_code=ErrorCode.UNKNOWN_SERVER_ERROR))
         record = ProducerIdsRecord(

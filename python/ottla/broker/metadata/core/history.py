@@ -24,6 +24,9 @@ TERMS: Final = ConfigResource(100, "terms")
 OPEN: Final = "open"
 TERMS_MAX: Final = 1000
 """A bucket gets a snapshot in each term, so only one that has missed this many terms is no longer recognised."""
+FORK: Final = ConfigResource(100, "fork")
+"""Only in a restored cluster: `producer.id` is the first producer id of its own history."""
+PRODUCER_IDS_PER_MS: Final = 1000
 
 
 class Position(NamedTuple):
@@ -75,6 +78,16 @@ def check_same_history(own: MetadataImage, received: MetadataImage) -> None:
             "The controllers' metadata does not continue this node's: their directories are new, or from a backup. "
             "Start them on their current directories. If those are lost, rebuild the cluster with `ottla restore`."
         )
+
+
+def unused_producer_id(wall_ms: int) -> int:
+    """Return a producer id that no history has reached by this time. It is below 2**53, so JSON keeps it exact."""
+    return wall_ms * PRODUCER_IDS_PER_MS
+
+
+def first_producer_id(configs: Configs) -> int:
+    """Return the id below which producers belong to a history from before a restore."""
+    return int(configs.get(FORK, {}).get("producer.id", "0"))
 
 
 def _record(term: str, end: str | None) -> ConfigRecord:

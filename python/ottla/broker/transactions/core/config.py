@@ -14,3 +14,5 @@ class TransactionConfig(NamedTuple):
     add_partitions_to_txn_retry_backoff_max_ms: int = 100
     """How long a request may wait for the previous transaction to complete."""
     transaction_version: int = 2
+    first_producer_id: int = 0
+    """Lower ids are from before a restore, which has ended their transactions. Their latest epochs may be lost."""

@@ -109,7 +109,7 @@ class TransactionMachine:
         if not isinstance(content, RecordContent):
             self._foreign_records += 1
             return
-        if content.transaction is None:
+        if content.transaction is None or content.transaction.producer_id < self.config.first_producer_id:
             self._transactions.remove(content.transactional_id, offset=record.offset)
         else:
             self._transactions.put(content.transactional_id, content.transaction, offset=record.offset)
