@@ -16,7 +16,10 @@ METADATA_TOPIC: Final = "__cluster_metadata"
 METADATA_PARTITION: Final = f"{METADATA_TOPIC}-0"
 ELECTION_ACCEPT_LOSS: Final = 100
 """Ottla's election type in ElectLeaders: like an unclean election, but a partition without a live log starts empty."""
+BACKUP: Final = "ottla.backup.enable"
+"""The topic setting that has a cluster with a bucket back a topic up as it does its internal topics."""
 
+_SERVICE_TOPIC: Final = re.compile(r"_schemas|(.*[._-])?connect[._-](.*[._-])?(configs?|offsets?|status(es)?)")
 _LEGAL: Final = re.compile(r"[a-zA-Z0-9._-]+")
 
 
@@ -43,6 +46,11 @@ def check_topic_name(name: str) -> None:
 def collision_key(name: str) -> str:
     """Return the name as metrics see it. Only one topic with a given key may exist."""
     return name.replace(".", "_")
+
+
+def is_service_topic(name: str) -> bool:
+    """Return whether this is a usual name for a topic of the schema registry or of Connect."""
+    return _SERVICE_TOPIC.fullmatch(name) is not None
 
 
 def is_internal(name: str) -> bool:

@@ -183,6 +183,9 @@ class RemoteLog:
     def confirm_stored(self, term: int, offset: int) -> None:
         """Let the high watermark advance to `offset`, unless the partition was held since `term`."""
 
+    def confirm_backed_up(self, leader_epoch: int, offset: int) -> None:
+        """Let a backed-up partition's high watermark advance to `offset`, if it is still led in that epoch."""
+
     def take_wants(self) -> tuple[list[tuple[int, str]], list[int], list[int]]:
         """Return the missed (offset, client id) pairs, the offsets to read ahead from, and the timestamps to search."""
 

@@ -8,12 +8,16 @@ from collections import defaultdict
 from dataclasses import asdict
 from datetime import datetime
 from pathlib import Path
-from typing import Annotated
+from typing import TYPE_CHECKING, Annotated
 
 import typer
 
 from ottla.cli.options import AsJson
-from ottla.cli.output import print_json
+from ottla.cli.output import print_json, print_rows
+from ottla.cli.table import printable
+
+if TYPE_CHECKING:
+    from ottla.offline.restore_report import Restored, TopicReport
 
 app = typer.Typer(add_completion=False)
 
@@ -28,7 +32,9 @@ def _unix_ms(text: str) -> int:
 @app.command()
 def restore(
     url: Annotated[str, typer.Argument(help="The old cluster's ottla.remote.storage.url.")],
-    data_dir: Annotated[Path, typer.Option("--data-dir", "-d", help="The new node's data directory, empty or absent.")],
+    data_dir: Annotated[
+        Path | None, typer.Option("--data-dir", "-d", help="The new node's data directory, empty or absent.")
+    ] = None,
     at: Annotated[
         str | None,
         typer.Option(
@@ -37,23 +43,70 @@ def restore(
         ),
     ] = None,
     node_id: Annotated[int, typer.Option(min=0, help="The new node's id.")] = 1,
+    is_dry_run: Annotated[
+        bool, typer.Option("--dry-run", help="Print what would be restored and lost, and write nothing.")
+    ] = False,
     as_json: AsJson = False,
 ) -> None:
-    """Rebuild a cluster from its bucket, as one node: topics, settings, ACLs, users, group offsets and schemas.
+    """Rebuild a cluster from its bucket, as one node: topics, settings, ACLs, users, offsets, schemas, connectors.
 
     Without --at, the new node takes the bucket over, and the old cluster can no longer write to it. With --at, the
     records are copied to the data directory, and the bucket is left as it is.
 
     Example: ottla restore s3://backups/prod --data-dir ./data
     """
-    from ottla.offline.restore import restore as restore_cluster
+    from ottla.offline import restore as restoring
 
     logging.getLogger("ottla.broker").addHandler(logging.NullHandler())
-    restored = restore_cluster(url, data_dir, node_id=node_id, at_ms=None if at is None else _unix_ms(at))
+    at_ms = None if at is None else _unix_ms(at)
+    if is_dry_run:
+        restored = restoring.dry_run(url, data_dir, at_ms=at_ms)
+    elif data_dir is None:
+        raise typer.BadParameter("name the new node's directory with --data-dir, or add --dry-run")
+    else:
+        restored = restoring.restore(url, data_dir, node_id=node_id, at_ms=at_ms)
     if as_json:
         print_json(asdict(restored))
         return
-    print(f"Restored cluster {restored.cluster_id} into {data_dir}. Topics: {len(restored.topics)}.")
+    if is_dry_run:
+        cluster = f"cluster {restored.cluster_id}, and fence the old one" if at is None else "into a new cluster"
+        print(f"Dry run: nothing was written. This would restore {cluster}. Topics: {len(restored.topics)}.")
+    else:
+        print(f"Restored cluster {restored.cluster_id} into {data_dir}. Topics: {len(restored.topics)}.")
+    _print_contents(restored)
+    _print_warnings(restored)
+    secure = ["--secure"] * restored.is_secured
+    options = (word for name, value in restored.broker_settings.items() for word in ("--set", f"{name}={value}"))
+    if not is_dry_run:
+        print(f"Start it: {shlex.join(['ottla', 'serve', '--data-dir', str(data_dir), *secure, *options])}")
+
+
+def _print_contents(restored: Restored) -> None:
+    topics = [{**asdict(each), "loses": _loss(each)} for each in restored.by_topic]
+    groups = [
+        {
+            **asdict(each),
+            "offsets": ", ".join(f"{at} lowered from {a} to {b}" for at, (a, b) in each.lowered.items()) or "restored",
+        }
+        for each in restored.by_group
+    ]
+    for rows, columns in (
+        (topics, ("topic", "storage", "partitions", "offsets", "loses")),
+        (groups, ("group", "partitions", "offsets")),
+        ([asdict(each) for each in restored.by_application], ("application", "kind", "outcome")),
+    ):
+        if rows:
+            print()
+            print_rows(rows, columns, as_json=False, empty="")
+    print()
+
+
+def _loss(topic: TopicReport) -> str:
+    known = f" (at least {topic.lost_offsets} offsets)" if topic.lost_offsets and topic.loses else ""
+    return f"{topic.loses or 'nothing'}{known}"
+
+
+def _print_warnings(restored: Restored) -> None:
     lacking = *restored.empty_topics, *restored.tiered_topics, *restored.incomplete_topics
     for text, topics in {
         "Neither tiered nor diskless, and therefore empty": restored.empty_topics,
@@ -67,16 +120,26 @@ def restore(
             print(f"{text}: {', '.join(topics)}.")
     if "__consumer_offsets" in restored.incomplete_topics:
         print("A group that has committed since then may have no offsets: check `ottla groups list`.")
-    if restored.lowered_offsets or restored.aborted_transactions:
+    if any(each.storage == "backed up" and not each.loses for each in restored.by_topic):
+        print("If the store was down at the end, backed-up topics lack what was written then outside transactions.")
+    if restored.lowered_offsets:
         print(f"Group offsets lowered to the ends of their logs: {restored.lowered_offsets}.")
-        print(f"Transactions aborted because no coordinator knows them: {restored.aborted_transactions}.")
+    if restored.open_transactions:
+        print(f"Open transactions, which are aborted: {printable(', '.join(restored.open_transactions))}.")
+    if restored.aborted_transactions:
+        print(f"Abort markers written: {restored.aborted_transactions}.")
+    for change in restored.access_changes:
+        print(printable(change))
     topics_by_setting = defaultdict[str, list[str]](list)
     for topic, settings in restored.topic_settings.items():
         for name, value in settings.items():
             topics_by_setting[f"{name}={value}"].append(topic)
     for setting, topics in topics_by_setting.items():
         print(f"Taken over from the old brokers' settings: {setting} on {', '.join(topics)}.")
-    if restored.acls:
+    if restored.is_secured:
+        print(
+            "The old cluster was secured, so start the node with --secure, or with the old security settings. "
+            "--secure creates a new certificate authority and admin password."
+        )
+    elif restored.acls:
         print("The cluster has ACLs. To enforce them, add --secure, or the old security settings, to this command.")
-    options = (word for name, value in restored.broker_settings.items() for word in ("--set", f"{name}={value}"))
-    print(f"Start it: {shlex.join(['ottla', 'serve', '--data-dir', str(data_dir), *options])}")

@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 import threading
 import uuid
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from datetime import UTC, datetime
 from functools import partial
 from typing import Final, NamedTuple, TypeVar
@@ -133,22 +133,49 @@ class StoredPartition:
         self.tail: list[Part] = []
         self._tail_aborted: list[Aborted] = []
 
+    @property
+    def end_offset(self) -> int:
+        return self.tail[-1].chunk.end_offset if self.tail else self.folder.manifest.end_offset
+
     @classmethod
     async def read(cls, folder: Folder) -> StoredPartition:
         """Read the manifest and the write-ahead log, without disturbing a leader that is still writing."""
-        self, bucket, manifest = cls(folder), folder.bucket, await folder.read_unless_lost()
-        while manifest.wal is not None:
-            claim = folder.topic_id, folder.index, manifest.claim
-            pieces = (await read_log(bucket, await bucket.list(f"wal/{manifest.wal}"), {claim}))[claim]
+        await folder.read_unless_lost()
+        return (await cls.read_all([folder]))[0]
+
+    @classmethod
+    async def read_all(cls, folders: Sequence[Folder]) -> list[StoredPartition]:
+        """Like `read`, for folders whose manifests were read. They share one pass over each write-ahead log."""
+        partitions = [cls(folder) for folder in folders]
+        for partition in partitions:
+            partition.open_from = partition.folder.manifest.open_from
+        unread = [partition for partition in partitions if partition.folder.manifest.wal is not None]
+        while unread:
+            bucket, wal = unread[0].folder.bucket, unread[0].folder.manifest.wal
+            members = {
+                (p.folder.topic_id, p.folder.index, p.folder.manifest.claim): p
+                for p in unread
+                if p.folder.manifest.wal == wal
+            }
+            pieces = await read_log(bucket, await bucket.list(f"wal/{wal}"), members)
             # A leader trims the log only after it has written the manifest.
-            before, manifest = manifest, await folder.read()
-            if (manifest.wal, manifest.claim) == (before.wal, before.claim):
-                chunks, _ = continuation(pieces, manifest.end_offset, f"{bucket.store.url}/wal/{manifest.wal}")
-                upload = RemoteUpload.of_chunks(chunks, manifest.end_offset, manifest.producers)
-                await trio.to_thread.run_sync(self._index_tail, upload)
-                return self
-        self.open_from = manifest.open_from
-        return self
+            await concurrently(Folder.read, [partition.folder for partition in members.values()], 16)
+            for claim, partition in members.items():
+                manifest = partition.folder.manifest
+                partition.open_from = manifest.open_from
+                if (manifest.wal, manifest.claim) == (wal, claim[2]):
+                    where = f"{bucket.store.url}/wal/{wal}"
+                    await partition.add_tail(continuation(pieces.pop(claim), manifest.end_offset, where)[0])
+                elif manifest.wal is not None:
+                    continue
+                unread.remove(partition)
+        return partitions
+
+    async def add_tail(self, chunks: Sequence[RemoteChunk]) -> None:
+        """Add the batches that continue the manifest."""
+        if chunks:
+            upload = RemoteUpload.of_chunks(chunks, self.folder.manifest.end_offset, self.folder.manifest.producers)
+            await trio.to_thread.run_sync(self._index_tail, upload)
 
     def _index_tail(self, upload: RemoteUpload) -> None:
         while (made := next_object(upload)) is not None:

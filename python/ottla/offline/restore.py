@@ -6,25 +6,22 @@ data directory of a new cluster, and the bucket is only read.
 
 from __future__ import annotations
 
-import os
-import secrets
 import shutil
 import uuid
 from collections import defaultdict
-from collections.abc import Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
-from typing import Final
+from typing import Final, TypeVar
 
 import trio
 from msgspec.structs import replace
 
-from ottla._auth.jaas import PLAIN_MODULE
-from ottla._common.backoff import backoff
-from ottla._common.topic_partition import TopicPartition
-from ottla._common.topics import METADATA_PARTITION, is_internal, is_valid_name
-from ottla._native import Quorum, decode_batches
+from ottla._common.position import RESTORE_EPOCH_STEP
+from ottla._common.private_files import make_private
+from ottla._common.topics import METADATA_PARTITION, TRANSACTION_STATE, is_internal, is_valid_name
+from ottla._native import Quorum, RemoteUpload
 from ottla._objects.probe import probe
 from ottla._objects.store import StoreError
 from ottla.broker.clock import wall_ms
@@ -43,7 +40,9 @@ from ottla.broker.config.bucket import (
     tiering_changes,
     tiering_epoch,
 )
+from ottla.broker.coordinator.core.partitioning import partition_of
 from ottla.broker.metadata.core.held_records import AccessControlEntryRecord
+from ottla.broker.metadata.core.history import FORK, unused_producer_id
 from ottla.broker.metadata.core.image import (
     EMPTY_IMAGE,
     ConfigResource,
@@ -52,59 +51,53 @@ from ottla.broker.metadata.core.image import (
     TopicImage,
 )
 from ottla.broker.metadata.core.records import encode_record
-from ottla.broker.node import Server, unwrap_error
+from ottla.broker.node import unwrap_error
 from ottla.broker.remote.bucket import Bucket, Conflict, concurrently
 from ottla.broker.remote.core import layout
-from ottla.broker.remote.core.manifest import Manifest
-from ottla.broker.remote.core.retention import BROKER_SETTINGS, overrides_to_keep, recorded_settings
+from ottla.broker.remote.core.manifest import Arrival, Manifest
+from ottla.broker.remote.core.retention import (
+    BROKER_SETTINGS,
+    SECURED,
+    overrides_to_keep,
+    recorded_settings,
+)
 from ottla.broker.remote.folder import Folder
 from ottla.broker.storage.data_dirs import (
+    SECURITY,
     UNFINISHED,
     VOLUME_ENTRIES,
     DataDirs,
-    kafka_uuid,
     open_data_dirs,
-    sync_directory,
 )
-from ottla.client import LATEST, Admin, OffsetAndMetadata
-from ottla.errors import KafkaError
 from ottla.offline.bucket import StoredPartition, open_bucket, read_folders, read_snapshot
 from ottla.offline.recover_quorum import settle
+from ottla.offline.restore_records import (
+    At,
+    Cut,
+    LocalLog,
+    Tails,
+    append_file,
+    read_arrivals,
+    read_past,
+    read_tails,
+    read_until,
+    tail_of,
+)
+from ottla.offline.restore_repair import Repairs, repair
+from ottla.offline.restore_report import Restored, ServiceState, TopicReport, access_changes
 
-EPOCH_MARGIN: Final = 1000
+T = TypeVar("T")
+
 PRODUCER_ID_MARGIN: Final = 1 << 30
-"""The old cluster may have used epochs and ids that the bucket does not know, and its clients may come back."""
+"""The old cluster may have used ids that the bucket does not know, and its clients may come back."""
 RECORDS_PER_BATCH: Final = 1000
-SEGMENT_BYTES: Final = 256 << 20
-REPAIR_S: Final = 600.0
+_OF_BUCKET: Final = (TIERED, DISKLESS, *TIERING_STATE)
 _NEED_BUCKET: Final = (
     STORAGE_DEFAULT,
     "ottla.remote.delete.delay.ms",
     "log.local.retention.ms",
     "log.local.retention.bytes",
 )
-
-
-@dataclass(slots=True)
-class Restored:
-    """The outcome of a restore."""
-
-    cluster_id: str
-    topics: list[str] = field(default_factory=list)
-    empty_topics: list[str] = field(default_factory=list)
-    """Those of `topics` whose records were not in the bucket."""
-    tiered_topics: list[str] = field(default_factory=list)
-    """Those of `topics` that lack the records that were not uploaded yet."""
-    incomplete_topics: list[str] = field(default_factory=list)
-    """With a time, those of `topics` from which compaction, retention or deletion may have removed records since."""
-    topic_settings: dict[str, dict[str, str]] = field(default_factory=dict)
-    """By topic, the retention and cleanup settings that it had from the old brokers, and now has as its own."""
-    broker_settings: dict[str, str] = field(default_factory=dict)
-    """The static settings with which to start the node: the bucket, and the old brokers' defaults and expiry times."""
-    acls: int = 0
-    """The number of ACLs. The bucket does not hold the static settings that enforce them."""
-    lowered_offsets: int = 0
-    aborted_transactions: int = 0
 
 
 def restore(url: str, directory: Path, *, node_id: int = 1, at_ms: int | None = None) -> Restored:
@@ -120,11 +113,14 @@ def restore(url: str, directory: Path, *, node_id: int = 1, at_ms: int | None = 
         OSError: The directory is not empty, or the store or the disk failed.
         KafkaError: The restored node could not repair its offsets or transactions.
     """
-    is_used = any(path.name not in VOLUME_ENTRIES for path in directory.glob("*"))
-    if is_used and not (directory / UNFINISHED).exists():
-        raise FileExistsError(f"{directory} is not empty: choose a new --data-dir")
+    _check_is_unused(directory)
     bucket, cluster, tag = open_bucket(url)
-    directory.mkdir(0o700, parents=True, exist_ok=True)  # it gets records and SCRAM credentials
+    try:
+        make_private(directory)  # it gets records and SCRAM credentials
+    except PermissionError:  # a volume may belong to root
+        image = _run(read_snapshot, bucket)[0]
+        if not directory.is_dir() or _is_secured(image, ()):
+            raise
     for path in sorted(directory.iterdir(), key=lambda path: path.name == UNFINISHED):
         if path.name in VOLUME_ENTRIES:
             continue
@@ -135,12 +131,34 @@ def restore(url: str, directory: Path, *, node_id: int = 1, at_ms: int | None = 
     cluster_id = cluster.cluster_id if at_ms is None else None
     dirs = open_data_dirs([str(directory)], node_id=node_id, metadata_dir=str(directory), cluster_id=cluster_id)
     (directory / UNFINISHED).touch()
-    try:
-        restored = trio.run(_restore, bucket, cluster, tag, directory, dirs, at_ms)
-    except BaseExceptionGroup as group:
-        raise unwrap_error(group) from None
+    restored = _run(_restore, bucket, cluster, tag, directory, dirs, at_ms)
+    if restored.is_secured:
+        make_private(directory / SECURITY)  # a node that starts on it without an authorizer logs a warning
     (directory / UNFINISHED).unlink()
     return restored
+
+
+def dry_run(url: str, directory: Path | None = None, *, at_ms: int | None = None) -> Restored:
+    """Return what `restore` would bring back and lose, without writing anything. Blocking. Raises the same errors."""
+    if directory is not None:
+        _check_is_unused(directory)
+    bucket, cluster, _ = open_bucket(url)
+    restored = _run(_plan, bucket, at_ms, None).restored
+    restored.cluster_id = cluster.cluster_id if at_ms is None else ""
+    return restored
+
+
+def _check_is_unused(directory: Path) -> None:
+    is_used = any(path.name not in VOLUME_ENTRIES for path in directory.glob("*"))
+    if is_used and not (directory / UNFINISHED).exists():
+        raise FileExistsError(f"{directory} is not empty: choose a new --data-dir")
+
+
+def _run(work: Callable[..., Awaitable[T]], *arguments: object) -> T:
+    try:
+        return trio.run(work, *arguments)
+    except BaseExceptionGroup as group:
+        raise unwrap_error(group) from None
 
 
 async def _restore(
@@ -148,36 +166,21 @@ async def _restore(
 ) -> Restored:
     generation = cluster.generation + 1 if at_ms is None else None
     if generation is not None:
-        await _read_topics(bucket, None)  # a bucket that cannot be restored must not cost the old cluster too
+        await _plan(bucket, None, None)  # a bucket that cannot be restored must not cost the old cluster too
         await trio.to_thread.run_sync(probe, bucket.store)
         content = layout.seal(replace(cluster, generation=generation, term=""))
         try:
             await bucket.replace(layout.CLUSTER_KEY, content, tag, len)
         except Conflict:
             raise StoreError(f"another restore from {bucket.store.url} is running") from None
-    image, topics, broker_settings = await _read_topics(bucket, at_ms)
-    tiered = {name for name, topic in topics.items() if is_in_bucket(topic.config) and not is_diskless(topic.config)}
-    stored = [folder for topic in topics.values() if topic.is_stored for folder in topic.folders]
-    if at_ms is None:
-        await concurrently(partial(_fence, cluster.generation + 1), stored, 16)
-        wals = {listed.key.split("/")[1] for listed in await bucket.list("wal")}
-        wals |= {folder.manifest.wal for folder in stored if folder.manifest.wal is not None}
-        await concurrently(lambda wal: bucket.put(layout.fence_key(wal), b""), sorted(wals), 16)
-    else:
-        await _copy_topics(topics, directory, at_ms)
-    _write_metadata(_restored_image(image, topics, dirs, generation), directory, dirs.node_id)
-    restored = Restored(dirs.cluster_id, sorted(topics), sorted(n for n, t in topics.items() if not t.is_stored))
-    restored.tiered_topics = sorted(tiered & topics.keys())
-    restored.incomplete_topics = sorted(name for name, topic in topics.items() if topic.is_incomplete)
-    restored.acls = len(image.records_by_key(AccessControlEntryRecord))
-    restored.topic_settings = {name: topics[name].kept for name in sorted(topics) if topics[name].kept}
-    if at_ms is None:
-        restored.broker_settings = {URL: bucket.store.url, SYSTEM_ENABLE: "true", **broker_settings}
-    else:
-        restored.broker_settings = {name: text for name, text in broker_settings.items() if name not in _NEED_BUCKET}
+    plan = await _plan(bucket, at_ms, directory, generation)
+    restored = plan.restored
+    restored.cluster_id = dirs.cluster_id
+    _write_metadata(_restored_image(plan, dirs, generation), directory, dirs.node_id)
     # With a bucket, this run writes snapshots and manifests, from which another restore would take its settings.
     no_cleanup = {} if at_ms is None else {"log.retention.ms": "-1", "log.cleaner.enable": "false"}
-    await _repair({**restored.broker_settings, **no_cleanup, "log.dirs": str(directory)}, restored)
+    repairs = Repairs(restored, plan.ends(), plan.commits, plan.state.schema_ids)
+    await repair({**restored.broker_settings, **no_cleanup, "log.dirs": str(directory)}, repairs)
     return restored
 
 
@@ -193,6 +196,78 @@ class _Topic:
     is_incomplete: bool = False
     kept: dict[str, str] = field(default_factory=dict)
     """The settings to add to `config`, in place of those that the old brokers had."""
+    ends: dict[int, int] = field(default_factory=dict)
+    """The end offset of each partition's restored log."""
+    reached: dict[int, int] = field(default_factory=dict)
+    """An offset that each partition is known to have reached."""
+    whole: set[int] = field(default_factory=set)
+    """The partitions that have every acknowledged record, up to the time if there is one."""
+
+
+@dataclass(slots=True)
+class _Plan:
+    """The state of the new cluster, and what its first run must repair."""
+
+    image: MetadataImage
+    topics: dict[str, _Topic]
+    restored: Restored = field(default_factory=partial(Restored, ""))
+    state: ServiceState = field(default_factory=ServiceState)
+    commits: set[tuple[str, int, int]] = field(default_factory=set)
+    """Topic, partition and producer id of the decided transactions whose commit marker may be missing."""
+    first_producer_id: int = 0
+
+    def ends(self) -> dict[tuple[str, int], int]:
+        return {(name, index): end for name, topic in self.topics.items() for index, end in sorted(topic.ends.items())}
+
+
+async def _plan(bucket: Bucket, at_ms: int | None, directory: Path | None, generation: int | None = None) -> _Plan:
+    """Read the bucket. With `generation`, fence the old cluster first. With `directory`, write the local logs."""
+    tails = await read_tails(bucket)
+    image, topics, broker_settings = await _read_topics(bucket, at_ms)
+    stored = [folder for topic in topics.values() if topic.is_stored for folder in topic.folders]
+    if generation is not None:
+        await concurrently(partial(_fence, generation, tails), stored, 16)
+        wals = {listed.key.split("/")[1] for listed in await bucket.list("wal")}
+        wals |= {folder.manifest.wal for folder in stored if folder.manifest.wal is not None}
+        await concurrently(lambda wal: bucket.put(layout.fence_key(wal), b""), sorted(wals), 16)
+    newest = image if at_ms is None else (await read_snapshot(bucket))[0]
+    plan, arrivals = _Plan(image, topics), await read_arrivals(bucket, stored, at_ms)
+    has_diskless = any(is_diskless(topic.config) for topic in topics.values())
+    for name, topic in list(topics.items()):
+        if (later := newest.topics.get(topic.topic_id)) is not None:
+            epoch = max(partition.leader_epoch for partition in later.partitions.values())
+            topic.leader_epoch = max(topic.leader_epoch, epoch + RESTORE_EPOCH_STEP)
+        if is_diskless(topic.config) or (has_diskless and is_backed_up(name, topic.config)):
+            topic.whole = {folder.index for folder in topic.folders}
+        if not topic.is_stored:
+            topic.ends = {folder.index: 0 for folder in topic.folders}
+        elif not await _read_records(name, plan, tails, arrivals, at_ms, directory):
+            del topics[name]
+    producer_ids = [transaction.producer_id for transaction in plan.state.transactions.values()]
+    plan.first_producer_id = max(
+        max(image.next_producer_id, newest.next_producer_id, *producer_ids) + PRODUCER_ID_MARGIN,
+        unused_producer_id(wall_ms()),
+    )
+    _decide_transactions(plan)
+    _describe(plan, is_past=at_ms is not None)
+    restored = plan.restored
+    restored.is_secured = _is_secured(image, stored) or _is_secured(newest, ())
+    restored.access_changes = access_changes(image, newest)
+    if at_ms is None:
+        restored.broker_settings = {URL: bucket.store.url, SYSTEM_ENABLE: "true", **broker_settings}
+    else:
+        restored.broker_settings = {name: text for name, text in broker_settings.items() if name not in _NEED_BUCKET}
+        for topic in topics.values():
+            topic.config = {key: value for key, value in topic.config.items() if key not in _OF_BUCKET}
+    if directory is not None:
+        _write_start_offsets(topics, directory)
+    return plan
+
+
+def _is_secured(image: MetadataImage, folders: Iterable[Folder]) -> bool:
+    if image is EMPTY_IMAGE:
+        return any(SECURED in folder.manifest.broker_settings for folder in folders)
+    return SECURED in image.config(*BROKER_SETTINGS)
 
 
 async def _read_topics(bucket: Bucket, at_ms: int | None) -> tuple[MetadataImage, dict[str, _Topic], dict[str, str]]:
@@ -263,9 +338,9 @@ def _topics(
             topic_id,
             config,
             [folders.get(index) or Folder(bucket, topic_id, index) for index in indexes],
-            leader_epoch=max(epochs) + EPOCH_MARGIN,
+            leader_epoch=max(epochs) + RESTORE_EPOCH_STEP,
             is_in_snapshot=known is not None,
-            is_stored=is_in_bucket(config) or is_backed_up(name),
+            is_stored=is_in_bucket(config) or is_backed_up(name, config),
         )
         for folder in topics[name].folders:
             folder.manifest = replace(folder.limit_to(tiering_epoch(config)), topic=name)
@@ -278,41 +353,84 @@ async def _check_is_new(folder: Folder) -> None:
     folder.manifest = replace(await folder.read_unless_lost(), topic=topic)
 
 
-async def _fence(generation: int, folder: Folder) -> None:
-    """Raise a manifest's generation, so that the old cluster can never write it again."""
+async def _fence(generation: int, tails: Tails, folder: Folder) -> None:
+    """Raise a manifest's generation, so that the old cluster can never write it again, and add the partition's tail."""
     topic = folder.manifest.topic
     while True:
         epoch = min(folder.manifest.tiering_epoch, folder.tiering_epoch)  # the old cluster may have gone on to another
+        manifest = folder.manifest
+        if chunks := tail_of(folder, tails):
+            upload = RemoteUpload.of_chunks(chunks, manifest.end_offset, manifest.producers)
+            manifest = await folder.append(manifest, upload, trio.Semaphore(1))
         try:
-            await folder.write(
-                replace(folder.manifest, generation=generation, tiering_epoch=epoch, writer="", topic=topic)
-            )
+            await folder.write(replace(manifest, generation=generation, tiering_epoch=epoch, writer="", topic=topic))
         except Conflict:
             await folder.read()
         else:
             return
 
 
-async def _copy_topics(topics: dict[str, _Topic], directory: Path, at_ms: int) -> None:
-    """Copy the records up to a time into local logs. Drop the topics that did not exist then."""
-    starts = []
-    for name, topic in list(topics.items()):
-        paths = [directory / f"{name}-{folder.index}" for folder in topic.folders]
-        pairs = list(zip(topic.folders, paths, strict=True)) if topic.is_stored else []
-        copied = await concurrently(lambda pair: _copy_partition(pair[0], pair[1], at_ms), pairs, 4)
-        if any(has_records for has_records, _ in copied) or topic.is_in_snapshot:
-            topic.is_incomplete = any(
-                _has_shrunk(f.manifest, at_ms, *each) for (f, _), each in zip(pairs, copied, strict=True)
-            )
-            starts += [f"{name} {folder.index} {folder.manifest.start_offset}\n" for folder, _ in pairs]
-            topic.config = {
-                key: value for key, value in topic.config.items() if key not in (TIERED, DISKLESS, *TIERING_STATE)
-            }
-        else:
-            del topics[name]
-            for _, path in pairs:
-                shutil.rmtree(path)
-    _append(directory / "log-start-offset-checkpoint", f"0\n{len(starts)}\n{''.join(starts)}".encode())
+async def _read_records(
+    name: str,
+    plan: _Plan,
+    tails: Tails,
+    arrivals: Mapping[At, Sequence[Arrival]],
+    at_ms: int | None,
+    directory: Path | None,
+) -> bool:
+    """Find where a topic's logs end, and copy those that belong on the disk. Return False if it did not exist yet."""
+    topic = plan.topics[name]
+    is_service = is_backed_up(name, topic.config)
+    for folder in topic.folders:
+        manifest, samples = folder.manifest, arrivals[folder.topic_id, folder.index]
+        reached = max([manifest.end_offset, *(s.offset for s in samples if s.leader_epoch >= manifest.leader_epoch)])
+        topic.reached[folder.index] = reached
+        topic.ends[folder.index] = reached if is_diskless(topic.config) else manifest.end_offset
+    if at_ms is None and not is_service:
+        return True
+
+    async def read(partition: StoredPartition) -> bool:
+        folder, cut, past = partition.folder, None, []
+        await partition.add_tail(tail_of(folder, tails))
+        if at_ms is not None:
+            cut = Cut(at_ms, arrivals[folder.topic_id, folder.index], has_broker_timestamps=is_internal(name))
+            past = await read_past(folder, at_ms) if is_service else []
+        is_copied = directory is not None and (at_ms is not None or not is_diskless(topic.config))
+        local = LocalLog(directory / f"{name}-{folder.index}", folder) if directory and is_copied else None
+
+        async def consume(batches: bytes) -> None:
+            if is_service:
+                plan.state.replay((name, folder.index), batches)
+                plan.state.note_schema_ids(name, batches)
+            if local is not None:
+                await local.append(batches)
+
+        async def note_later(batches: bytes) -> None:
+            plan.state.note_schema_ids(name, batches)
+            await trio.lowlevel.checkpoint()
+
+        late_offset = await read_until(partition, cut, consume if is_service or local else None, past)
+        end_offset = max(folder.manifest.start_offset, partition.end_offset if late_offset is None else late_offset)
+        topic.ends[folder.index] = end_offset
+        topic.reached[folder.index] = max(topic.reached[folder.index], partition.end_offset)
+        if late_offset is not None:
+            topic.whole.add(folder.index)
+            if is_service and not is_internal(name):
+                await read_until(partition, None, note_later)
+        if local is not None:
+            local.close(end_offset)
+        has_records = end_offset > folder.manifest.start_offset
+        if at_ms is not None and _has_shrunk(folder.manifest, at_ms, has_records, None if past else late_offset):
+            topic.is_incomplete = True
+        topic.is_incomplete |= at_ms is not None and folder.manifest.tiering_epoch > tiering_epoch(topic.config)
+        return has_records
+
+    has_records = await concurrently(read, await StoredPartition.read_all(topic.folders), 4)
+    if at_ms is None or any(has_records) or topic.is_in_snapshot:
+        return True
+    for folder in topic.folders if directory is not None else ():
+        shutil.rmtree(Path(directory or "", f"{name}-{folder.index}"))
+    return False
 
 
 def _has_shrunk(manifest: Manifest, at_ms: int, has_records: bool, later_offset: int | None) -> bool:
@@ -326,56 +444,75 @@ def _has_shrunk(manifest: Manifest, at_ms: int, has_records: bool, later_offset:
     return bool(manifest.start_offset) and any(since_ms > at_ms for _, since_ms in manifest.garbage)
 
 
-async def _copy_partition(folder: Folder, path: Path, at_ms: int) -> tuple[bool, int | None]:
-    """Write a log that ends before the first batch with a timestamp after `at_ms`.
+def _write_start_offsets(topics: Mapping[str, _Topic], directory: Path) -> None:
+    starts = [
+        f"{name} {folder.index} {folder.manifest.start_offset}\n"
+        for name, topic in topics.items()
+        for folder in topic.folders
+        if (directory / f"{name}-{folder.index}").exists()
+    ]
+    append_file(directory / "log-start-offset-checkpoint", f"0\n{len(starts)}\n{''.join(starts)}".encode())
 
-    Returns:
-        Whether the log has any batch, and the offset of that later batch, if there is one.
+
+def _decide_transactions(plan: _Plan) -> None:
+    """Find the commits to complete. Every other open transaction is aborted.
+
+    A marker names only its producer. If the partition or the coordinator's log lacks its tail, what is open in the
+    partition may be another transaction than the one that was decided, so it is never committed.
     """
-    partition = await StoredPartition.read(folder)
-    await trio.Path(path).mkdir()
-    _append(path / "partition.metadata", f"version: 0\ntopic_id: {kafka_uuid(folder.topic_id)}".encode())
-    _append(path / ".has-gaps", b"")  # the topic may have been compacted
-    offset, segment, segment_bytes = folder.manifest.start_offset, None, 0
-    for row in partition.rows_from(offset):
-        for part in await partition.parts(row):
-            if part.chunk.end_offset <= offset:
-                continue
-            whole = await partition.batches(part, offset)
-            batches = whole if part.chunk.max_timestamp <= at_ms else whole[: _bytes_until(whole, at_ms)]
-            if batches:
-                if segment is None or segment_bytes >= SEGMENT_BYTES:
-                    base_offset = min(offset, int.from_bytes(batches[:8]))  # the log start may be inside a batch
-                    segment, segment_bytes = path / f"{base_offset:020}.log", 0
-                await trio.to_thread.run_sync(_append, segment, batches)
-            if len(batches) < len(whole):
-                sync_directory(path)
-                return segment is not None, int.from_bytes(whole[len(batches) :][:8])
-            offset, segment_bytes = part.chunk.end_offset, segment_bytes + len(batches)
-    sync_directory(path)
-    return segment is not None, None
+    log = plan.topics.get(TRANSACTION_STATE)
+    for transactional_id, transaction in plan.state.transactions.items():
+        assert log is not None
+        if transaction.is_commit and partition_of(transactional_id, len(log.folders)) in log.whole:
+            for name, index in transaction.partitions:
+                if name in plan.topics and index in plan.topics[name].whole:
+                    plan.commits.add((name, index, transaction.producer_id))
+                    plan.state.end((name, index), transaction.producer_id, is_commit=True)
 
 
-def _bytes_until(batches: bytes, at_ms: int) -> int:
-    size_bytes = 0
-    for batch in decode_batches(batches):
-        if batch.max_timestamp > at_ms:
-            break
-        size_bytes += batch.size_bytes
-    return size_bytes
+def _describe(plan: _Plan, *, is_past: bool) -> None:
+    restored, topics = plan.restored, dict(sorted(plan.topics.items()))
+    for (_, name, index), offset in plan.state.offsets.items():
+        if name in topics and index in topics[name].ends:
+            topics[name].reached[index] = max(topics[name].reached.get(index, 0), offset or 0)
+    for name, topic in topics.items():
+        storage, loses = "diskless", ""
+        if not topic.is_stored:
+            storage, loses = "local", "all records"
+            restored.empty_topics.append(name)
+        elif is_backed_up(name, topic.config) and not is_diskless(topic.config):
+            storage, loses = "backed up", "the latest changes" if is_internal(name) else "changes during an outage"
+        elif not is_diskless(topic.config):
+            storage, loses = "tiered", "records that were not uploaded"
+            restored.tiered_topics.append(name)
+        if topic.is_incomplete:
+            loses = "records that were removed since"
+            restored.incomplete_topics.append(name)
+        elif len(topic.whole) == len(topic.folders):
+            loses = ""
+        starts = (folder.manifest.start_offset for folder in topic.folders if topic.is_stored)
+        lacking = (index for index in topic.reached if index not in topic.whole or not is_past)
+        report = TopicReport(
+            topic=name,
+            storage=storage,
+            partitions=len(topic.folders),
+            offsets=sum(topic.ends.values()) - sum(starts),
+            lost_offsets=sum(max(topic.reached[index] - topic.ends[index], 0) for index in lacking),
+            loses=loses,
+        )
+        restored.by_topic.append(report)
+    restored.topics = list(topics)
+    restored.topic_settings = {name: topic.kept for name, topic in topics.items() if topic.kept}
+    restored.acls = len(plan.image.records_by_key(AccessControlEntryRecord))
+    restored.by_group = plan.state.groups(plan.ends())
+    restored.lowered_offsets = sum(len(group.lowered) for group in restored.by_group)
+    restored.by_application = plan.state.applications(restored)
+    restored.open_transactions = plan.state.open_transactions()
 
 
-def _append(path: Path, content: bytes) -> None:
-    with path.open("ab") as file:
-        file.write(content)
-        file.flush()
-        os.fsync(file.fileno())
-
-
-def _restored_image(
-    image: MetadataImage, topics: Mapping[str, _Topic], dirs: DataDirs, generation: int | None
-) -> MetadataImage:
+def _restored_image(plan: _Plan, dirs: DataDirs, generation: int | None) -> MetadataImage:
     """Return the metadata with all partitions on the new node, and without the old nodes and their own settings."""
+    image, topics = plan.image, plan.topics
 
     def on_this_node(name: str, topic: _Topic) -> TopicImage:
         partition = PartitionRegistration(
@@ -398,12 +535,13 @@ def _restored_image(
         ConfigResource(ResourceType.TOPIC, name): {**topic.config, **topic.kept} for name, topic in topics.items()
     }
     configs |= {} if generation is None else {layout.GENERATION: {"generation": str(generation)}}
+    configs[FORK] = {"producer.id": str(plan.first_producer_id)}
     return MetadataImage(
         topics={topic.topic_id: on_this_node(name, topic) for name, topic in topics.items()},
         topic_ids={name: topic.topic_id for name, topic in topics.items()},
         configs=configs,
         features=image.features,
-        next_producer_id=image.next_producer_id + PRODUCER_ID_MARGIN,
+        next_producer_id=plan.first_producer_id,
         held=image.held,
     )
 
@@ -429,60 +567,3 @@ def _write_metadata(image: MetadataImage, directory: Path, node_id: int) -> None
         quorum.propose(records[start : start + RECORDS_PER_BATCH], wall_ms())
         settle(quorum, writer)
     writer.close()
-
-
-async def _repair(settings: Mapping[str, str], restored: Restored) -> None:
-    """Run the node briefly, to fix what refers to records that the bucket never got."""
-    password = secrets.token_hex(32)
-    # Any local user can reach the port. The listener's own keys take precedence over the restored cluster-wide ones.
-    listener = {
-        "listeners": "RESTORE://127.0.0.1:0",
-        "listener.security.protocol.map": "RESTORE:SASL_PLAINTEXT",
-        "listener.name.restore.sasl.enabled.mechanisms": "PLAIN",
-        "listener.name.restore.plain.sasl.jaas.config": f'{PLAIN_MODULE} required user_restore="{password}";',
-    }
-    settings = {**settings, **listener}
-    server, until_s, delays_s = Server(settings, is_restoring=True), trio.current_time() + REPAIR_S, backoff(0.1, 2)
-    async with trio.open_nursery() as nursery:
-        ready = await nursery.start(server.run)
-        try:
-            async with Admin(
-                f"127.0.0.1:{ready.port}",
-                security_protocol="SASL_PLAINTEXT",
-                sasl_mechanism="PLAIN",
-                sasl_username="restore",
-                sasl_password=password,
-            ) as admin:
-                while True:
-                    try:
-                        return await _repair_once(admin, restored)
-                    except KafkaError as error:
-                        if not error.retriable or trio.current_time() > until_s:
-                            raise
-                    await trio.sleep(next(delays_s))
-        finally:
-            server.stop()
-
-
-async def _repair_once(admin: Admin, restored: Restored) -> None:
-    views = await admin.topics.list_topics(internal=True)
-    partitions = [TopicPartition(view.name, index) for view in views for index in view.partitions]
-    for producer in await admin.transactions.find_hanging(partitions, now_ms=2**62, older_than_ms=0):
-        if producer in await admin.transactions.producers(producer.partition):  # else its coordinator has just ended it
-            await admin.transactions.abort(producer)
-            restored.aborted_transactions += 1
-    ends = {at: end.offset for at, end in (await admin.offsets.list_offsets(dict.fromkeys(partitions, LATEST))).items()}
-    for group in await admin.groups.list_groups():
-        if group.kind.lower() == "share":
-            continue  # a share partition truncates its own state
-        committed = await admin.offsets.committed(group.group_id, None, require_stable=False)
-        lowered = {
-            at: OffsetAndMetadata(offset=ends[at], metadata=position.metadata)
-            for at, position in committed.items()
-            if position.offset > ends.get(at, position.offset)
-        }
-        if lowered:
-            if group.state != "Empty":
-                await admin.groups.remove_members(group.group_id)
-            await admin.groups.set_offsets(group.group_id, lowered)
-            restored.lowered_offsets += len(lowered)

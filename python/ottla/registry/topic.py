@@ -18,7 +18,7 @@ import msgspec
 import trio
 
 from ottla.client import Admin, Consumer, NewTopic, Producer, TopicPartition
-from ottla.client.lowlevel import check_compacted, create_service_topic
+from ottla.client.lowlevel import check_compacted, create_service_topic, request_backup
 from ottla.errors import ErrorCode, FencedError, KafkaError
 from ottla.registry.bounded import run_bounded
 from ottla.registry.changes import Change, Records
@@ -144,6 +144,7 @@ class SchemasTopic:
                 await check_compacted(admin, self._topic, "the registry's schemas")
             # Another registry may still be creating the topic.
             await admin.network.refresh_until_known([self._topic], auto_create=False, timeout_ms=30_000)
+            await request_backup(admin, self._topic)
             (view,) = await admin.topics.describe([self._topic])
             if len(view.partitions) != 1:
                 raise KafkaError(

@@ -25,6 +25,9 @@ pub struct RemoteConfig {
     pub is_copy_disabled: bool,
     /// `ottla.tiering.epoch`. What the bucket holds of an earlier epoch is void.
     pub tiering_epoch: i32,
+    /// `ottla.remote.awaits.bucket`, which the broker sets for those topics if diskless records may depend on them: the
+    /// leader's high watermark waits for their backup.
+    pub awaits_bucket: bool,
     /// `local.retention.ms`; -2 means `retention.ms`.
     pub local_retention_ms: i64,
     /// `local.retention.bytes`; -2 means `retention.bytes`.
@@ -112,6 +115,7 @@ impl Default for LogConfig {
                 keeps_local: false,
                 is_copy_disabled: false,
                 tiering_epoch: 0,
+                awaits_bucket: false,
                 local_retention_ms: -2,
                 local_retention_bytes: -2,
             },
@@ -168,6 +172,7 @@ impl LogConfig {
             }
             "remote.storage.enable" => self.remote.is_tiered = parse(key, value, "true or false")?,
             "diskless.enable" => self.remote.is_diskless = parse(key, value, "true or false")?,
+            "ottla.remote.awaits.bucket" => self.remote.awaits_bucket = parse(key, value, "true or false")?,
             "ottla.remote.keeps.local" => self.remote.keeps_local = parse(key, value, "true or false")?,
             "remote.log.copy.disable" => self.remote.is_copy_disabled = parse(key, value, "true or false")?,
             "ottla.tiering.epoch" => self.remote.tiering_epoch = parse(key, value, "a number")?,

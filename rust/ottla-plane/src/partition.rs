@@ -433,7 +433,7 @@ impl Partition {
             AppendState::Committed
         } else if state.status != Status::Online {
             AppendState::Failed
-        } else if appended.last_offset < state.log.visible.offset && !state.is_diskless() {
+        } else if appended.last_offset < state.log.visible.offset && !state.awaits_bucket() {
             AppendState::Written
         } else {
             AppendState::Pending

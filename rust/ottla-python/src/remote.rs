@@ -316,6 +316,10 @@ impl RemoteLog {
         self.0.confirm_stored(term, offset);
     }
 
+    fn confirm_backed_up(&self, leader_epoch: i32, offset: i64) {
+        self.0.confirm_backed_up(leader_epoch, offset);
+    }
+
     fn take_wants(&self) -> WantsTuple {
         let (mut offsets, mut ahead, mut times) = WantsTuple::default();
         for want in self.0.take_wants() {

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, Final
 
-from ottla._common.topics import is_internal
+from ottla._common.topics import BACKUP, is_internal, is_service_topic
 from ottla._config.definition import InvalidConfig
 from ottla.broker.config.effective import BrokerConfig, ResourceType, topic_setting
 from ottla.broker.config.topic import TOPIC_KEYS
@@ -51,7 +51,7 @@ def tiering_state_after(topic: str, before: Mapping[str, str], after: Mapping[st
     """Return the `TIERING_STATE` of a topic whose settings change."""
     state, changes = {name: before[name] for name in TIERING_STATE if name in before}, tiering_changes(before)
     is_on = _is_set(TIERED, after)
-    if is_on == _is_set(TIERED, before) or (is_on and not changes) or is_backed_up(topic) or is_diskless(after):
+    if is_on == _is_set(TIERED, before) or (is_on and not changes) or is_backed_up(topic, before) or is_diskless(after):
         return state
     is_new_epoch = is_on and not is_leaving(before)
     return state | dict.fromkeys(TIERING_STATE if is_new_epoch else (TIERING_CHANGES,), str(changes + 1))
@@ -67,9 +67,9 @@ def accepts_loss(overrides: Mapping[str, str]) -> bool:
     return _is_set(UNCLEAN, overrides)
 
 
-def is_backed_up(topic: str) -> bool:
+def is_backed_up(topic: str, overrides: Mapping[str, str]) -> bool:
     """Return whether a topic is copied to the bucket without being tiered, because a restore needs it."""
-    return is_internal(topic) or topic == "_schemas"
+    return is_internal(topic) or is_service_topic(topic) or _is_set(BACKUP, overrides)
 
 
 def keeps_local(topic: str, overrides: Mapping[str, str], config: BrokerConfig) -> bool:
@@ -79,17 +79,29 @@ def keeps_local(topic: str, overrides: Mapping[str, str], config: BrokerConfig) 
     is_read_only = _is_set(TIERED, overrides) and _is_set(COPY_DISABLE, overrides)
     if is_read_only and "compact" in topic_setting(TOPIC_KEYS["cleanup.policy"], overrides, config)[0]:
         return True  # only a whole log can be compacted locally
-    return is_leaving(overrides) or (is_backed_up(topic) and bool(config.text(URL)))
+    return is_leaving(overrides) or (is_backed_up(topic, overrides) and bool(config.text(URL)))
 
 
-def native_settings(topic: str, overrides: Mapping[str, str], config: BrokerConfig) -> dict[str, str]:
-    """Return what the data plane needs in addition to a topic's effective configuration."""
+def has_diskless_topic(configs: Mapping[Any, Mapping[str, str]]) -> bool:
+    """Return whether any topic is diskless. `configs` is by (resource type, name)."""
+    return any(kind == ResourceType.TOPIC and is_diskless(overrides) for (kind, _), overrides in configs.items())
+
+
+def native_settings(
+    topic: str, overrides: Mapping[str, str], config: BrokerConfig, *, has_diskless: bool
+) -> dict[str, str]:
+    """Return what the data plane needs in addition to a topic's effective configuration.
+
+    With `has_diskless`, acknowledged records may depend on a backed-up topic, so that topic waits for the bucket too.
+    """
     if is_diskless(overrides):
         return {DISKLESS: "true"}
     settings = {TIERING_EPOCH: overrides[TIERING_EPOCH]} if TIERING_EPOCH in overrides else {}
     settings |= {COPY_DISABLE: "true"} if is_leaving(overrides) else {}
     if keeps_local(topic, overrides, config):
         settings |= {TIERED: "true", "ottla.remote.keeps.local": "true"}
+    if has_diskless and is_backed_up(topic, overrides):
+        settings["ottla.remote.awaits.bucket"] = "true"
     return settings
 
 
@@ -139,6 +151,8 @@ def check_storage_change(before: Mapping[str, str], after: Mapping[str, str]) ->
     """Raise `InvalidConfig` for a change of a topic's settings that would strand its records."""
     if is_diskless(before) != is_diskless(after):
         raise InvalidConfig(f"{DISKLESS} cannot be changed: create another topic, and copy the records.")
+    if _is_set(BACKUP, before) and not _is_set(BACKUP, after):
+        raise InvalidConfig(f"{BACKUP} cannot be turned off: create another topic, and copy the records.")
     if _is_set(TIERED, before) and not is_in_bucket(after) and not _is_set("remote.log.delete.on.disable", after):
         raise InvalidConfig(
             f"Turning {TIERED} off deletes the objects in the bucket, and needs remote.log.delete.on.disable=true. "

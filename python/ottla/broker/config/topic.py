@@ -381,6 +381,13 @@ TOPIC_KEYS: Final[Mapping[str, ConfigKey]] = by_name(
             internal=True,  # Kafka lacks this key, so it is described only where it is set
         ),
         dynamic_key(
+            "ottla.backup.enable",
+            BOOLEAN,
+            "false",
+            "Whether a cluster with a bucket backs the topic up as it does its internal topics.",
+            internal=True,
+        ),
+        dynamic_key(
             "internal.segment.bytes", INT, None, "Segment size without its lower bound, for tests.", internal=True
         ),
     ]

@@ -12,11 +12,13 @@ from msgspec.structs import replace
 
 from ottla._native import RemoteLog, RemoteUpload
 from ottla.broker.clock import wall_ms
+from ottla.broker.config.bucket import is_backed_up
 from ottla.broker.observability.event_log import EventLog
 from ottla.broker.remote.bucket import concurrently
 from ottla.broker.remote.context import Context
 from ottla.broker.remote.core.manifest import Row
 from ottla.broker.remote.folder import Folder
+from ottla.broker.remote.past import Past
 from ottla.broker.storage.runtime import CLEAN_STEP_BYTES, MaintenanceSettings
 from ottla.broker.threads import in_thread
 
@@ -49,8 +51,12 @@ async def compact(context: Context, folder: Folder, remote: RemoteLog, count: in
     settings, rows = MaintenanceSettings.of(context.metadata.config), manifest.rows[:count]
     compaction = remote.compaction(uuid.uuid4().int)
     try:
+        past = Past(context.bucket, folder) if is_backed_up(manifest.topic, manifest.config) else None
         for row in rows:
-            await in_thread(partial(compaction.add, row.base_offset, await folder.chunks(bucket, row)))
+            chunks = await folder.chunks(bucket, row)
+            await in_thread(partial(compaction.add, row.base_offset, chunks))
+            if past is not None:
+                await past.add(row, chunks, is_last=row is rows[-1])
         base_offset, end_offset = rows[0].base_offset, rows[-1].end_offset
         aborted = await folder.aborted(bucket, manifest, base_offset, end_offset)
         dirty = max(manifest.clean_offset, base_offset), end_offset

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import uuid
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import AsyncExitStack
 from functools import partial
 from typing import Final, NamedTuple
@@ -17,7 +17,7 @@ from ottla._objects.store import ObjectMissing, StoreError
 from ottla.broker.clock import wall_ms
 from ottla.broker.remote.bucket import Bucket, RateLimit, concurrently
 from ottla.broker.remote.core.layout import MANIFEST, claim_of, partition_folder, seal, unseal
-from ottla.broker.remote.core.manifest import PAGE_ROWS, Aborted, Chunk, Footer, Manifest, Row, describe_object
+from ottla.broker.remote.core.manifest import PAGE_ROWS, Aborted, Arrival, Chunk, Footer, Manifest, Row, describe_object
 from ottla.broker.remote.core.policy import SMALL_BYTES
 from ottla.broker.threads import in_thread
 
@@ -73,6 +73,8 @@ class Folder:
         self.manifest = Manifest()
         self.tiering_epoch = 0
         """For a reader without a broker: a manifest of an earlier epoch reads as empty."""
+        self.latest_arrivals: Callable[[], Iterable[Arrival]] = tuple
+        """Returns what each write adds to the manifest's."""
         self._tag: str | None = None
         self._footers: dict[str, Footer] = {}
 
@@ -128,7 +130,7 @@ class Folder:
             name = f"page-{manifest.claim}-{uuid.uuid4().hex}"
             await self.bucket.put(self.key(name), seal(rows[:PAGE_ROWS]))
             manifest = replace(manifest, pages=(*manifest.pages, (name, rows[PAGE_ROWS - 1].end_offset)))
-        manifest = replace(manifest, counter=self.manifest.counter + 1)
+        manifest = replace(manifest.with_arrivals(self.latest_arrivals()), counter=self.manifest.counter + 1)
         content = seal(replace(manifest, rows=rows))
         self._tag = await self.bucket.replace(self.key(MANIFEST), content, self._tag, _decode_manifest)
         self.manifest = manifest

@@ -164,7 +164,7 @@ class Replica:
 
     @property
     def is_backed_up(self) -> bool:
-        return settings.is_backed_up(self.topic) and not self.is_diskless
+        return settings.is_backed_up(self.topic, self._own_settings()) and not self.is_diskless
 
     @property
     def is_leaving(self) -> bool:

@@ -34,8 +34,10 @@ from ottla.broker.remote.core.layout import (
     seal,
 )
 from ottla.broker.remote.diskless import RELEASE_S
+from ottla.broker.remote.past import Arrivals
 from ottla.broker.remote.recall import report_holdings
 from ottla.broker.remote.replica import Replica
+from ottla.broker.remote.tails import Tails
 from ottla.broker.tasks import start_unless_stopped
 
 log = EventLog("bucket")
@@ -107,6 +109,7 @@ class RemoteRuntime:
         self.replicas: dict[tuple[str, int], Replica] = {}
         self._plane, self._context, self._cluster_id, self._controller = plane, context, cluster_id, controller
         self._running: dict[Replica, None] = {}
+        self._tails, self._arrivals = Tails(context), Arrivals(context)
         self._is_late = False
         """Whether startup has continued without a response of the store."""
         self._replayed = trio.Event()
@@ -135,6 +138,7 @@ class RemoteRuntime:
 
         async with trio.open_nursery() as context.nursery:
             context.nursery.start_soon(report_started)
+            context.nursery.start_soon(self._tails.run)
             owner = await self._until_available(_read_owner)
             responded.set()
             await self._replayed.wait()
@@ -149,6 +153,7 @@ class RemoteRuntime:
             context.is_open.set()
             log.info("bucket_opened", url=context.bucket.store.url, generation=context.generation)
             context.nursery.start_soon(context.cache.run)
+            context.nursery.start_soon(self._arrivals.run)
             context.nursery.start_soon(_keep_releasing_buffers)
             context.nursery.start_soon(self._stop_writes_once_replaced)
             await context.janitor.run()
@@ -260,6 +265,7 @@ class RemoteRuntime:
 
     def on_published(self, published: Published) -> None:
         self._context.janitor.on_published(published)
+        self._tails.on_published(published)
         is_first = published.is_registered and not self._registered.is_set()
         if is_first:
             image = published.image
@@ -285,6 +291,8 @@ class RemoteRuntime:
         epoch = tiering_epoch(published.image.config(ResourceType.TOPIC, topic))
         if replica and (partition is None or not replica.remote.is_of(partition) or replica.tiering_epoch != epoch):
             self.replicas.pop((topic, index)).stop()
+            self._tails.untrack(replica)
+            self._arrivals.untrack(replica)
             replica = None
         if partition is None or registration is None:
             return
@@ -295,6 +303,8 @@ class RemoteRuntime:
             start_unless_stopped(self._context.nursery, self._run_replica, replica)
         replica.set_role(registration.leader_epoch if registration.leader == node_id else None)
         replica.wake()
+        self._tails.track(replica)
+        self._arrivals.track(replica)
         replica.start_recall()
         if replica.is_leaving and not self._is_reporting:
             self._is_reporting = True
@@ -311,6 +321,8 @@ class RemoteRuntime:
     def on_moved(self, topic: str, index: int) -> None:
         if (replica := self.replicas.get((topic, index))) is not None:
             replica.on_moved()
+            self._tails.on_moved(replica)
+            self._arrivals.on_moved(replica)
 
     async def wait_taken_over(self, topics: Iterable[TopicImage]) -> None:
         """Wait briefly for this broker's takeovers in these topics: a producer with acks=0 cannot retry."""
@@ -346,6 +358,7 @@ class RemoteRuntime:
         with trio.move_on_after(SHUTDOWN_WAIT_S):
             with suppress(StoreError):  # the janitor's own task reports it
                 await self._context.janitor.save_metadata()
+            await self._arrivals.save()
             for replica in diskless:
                 await replica.stopped.wait()
             while any(replica.tail.is_wanted for replica in backed_up):  # noqa: ASYNC110  # once, and briefly

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import uuid
-from collections.abc import Collection
+from collections.abc import Collection, Container
 from functools import partial
 from typing import Final, TypeAlias
 
@@ -24,7 +24,7 @@ GATHER_S: Final = 0.02
 """How long a takeover waits for others of the same log, so that they share one pass over its objects."""
 
 
-async def read_object(bucket: Bucket, wanted: Collection[Claim], listed: Listed) -> tuple[list[Entry], Pieces]:
+async def read_object(bucket: Bucket, wanted: Container[Claim], listed: Listed) -> tuple[list[Entry], Pieces]:
     """Return an object's directory, and the contents of the wanted entries. A missing object is empty."""
 
     def cut(content: memoryview, start: int, entries: list[Entry]) -> Pieces:

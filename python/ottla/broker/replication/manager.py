@@ -24,7 +24,7 @@ from msgspec import Struct, field
 from ottla._native import RemoteLog
 from ottla.broker.clock import now_ms, wall_ms
 from ottla.broker.config import LogConfig, ResourceType
-from ottla.broker.config.bucket import is_in_bucket, native_settings
+from ottla.broker.config.bucket import URL, has_diskless_topic, is_in_bucket, native_settings
 from ottla.broker.metadata.core.delta import MetadataDelta
 from ottla.broker.metadata.core.image import (
     EMPTY_IMAGE,
@@ -128,6 +128,7 @@ class ReplicaManager:
         self._on_not_opened = on_not_opened
         self._stall_timeout_s = stall_timeout_s
         self._is_started = False
+        self._has_diskless = False
         self._is_alone = True
         """Whether the cluster has never had another broker."""
         self._nursery: trio.Nursery | None = None
@@ -271,6 +272,9 @@ class ReplicaManager:
         ]
 
     async def _apply(self, image: MetadataImage, delta: MetadataDelta, is_reconfigured: bool) -> None:
+        if (delta.changed_configs or delta.removed_topics) and self._metadata.config.text(URL):
+            had_diskless, self._has_diskless = self._has_diskless, has_diskless_topic(image.configs)
+            is_reconfigured |= had_diskless != self._has_diskless
         reconfigured = self._reconfigured(image, delta, changed=is_reconfigured)
         if self._offline is not None and not self._is_started:
             self._offline.on_start(image)
@@ -312,7 +316,8 @@ class ReplicaManager:
 
     def _log_config(self, image: MetadataImage, topic: str) -> dict[str, str]:
         overrides, config = image.config(ResourceType.TOPIC, topic), self._metadata.config
-        of_topic = LogConfig.resolve(overrides, config).texts() | native_settings(topic, overrides, config)
+        of_topic = LogConfig.resolve(overrides, config).texts()
+        of_topic |= native_settings(topic, overrides, config, has_diskless=self._has_diskless)
         return of_topic | {key: str(self._metadata.config.integer(key)) for key in PRODUCER_KEYS}
 
     async def _to_open(self, image: MetadataImage, delta: MetadataDelta) -> list[_Opening]:

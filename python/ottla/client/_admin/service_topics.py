@@ -7,6 +7,7 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Final
 
+from ottla._common.topics import BACKUP, is_service_topic
 from ottla.client._admin.admin import Admin
 from ottla.client._admin.configs import ResourceType
 from ottla.client._admin.topics import NewTopic
@@ -68,6 +69,19 @@ async def check_compacted(admin: Admin, topic: str, contents: str) -> None:
     if any(entry.value != "compact" for entry in entries):
         text = f"the topic {topic} would lose {contents}: set its cleanup.policy to compact"
         raise KafkaError(ErrorCode.INVALID_CONFIG, text)
+
+
+async def request_backup(admin: Admin, topic: str) -> None:
+    """Have an Ottla cluster with a bucket back up a service's topic, unless it recognises the name anyway.
+
+    Apache Kafka rejects the setting, and so does a cluster in which the client lacks `AlterConfigs`. That is no error.
+    """
+    if not is_service_topic(topic):
+        try:
+            await admin.configs.alter(ResourceType.TOPIC, topic, {BACKUP: "true"})
+        except KafkaError as error:
+            level = logging.DEBUG if error.code is ErrorCode.INVALID_CONFIG else logging.INFO
+            log.log(level, "%s=true is not set on %s: %s", BACKUP, topic, error)
 
 
 async def _try_create(admin: Admin, topic: NewTopic) -> KafkaError | None:

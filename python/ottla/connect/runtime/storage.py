@@ -19,7 +19,7 @@ import anyio
 import msgspec
 
 from ottla.client import LATEST, Admin, Consumer, NewTopic, Producer, TopicPartition
-from ottla.client.lowlevel import check_compacted, create_service_topic, discard_cancelled_errors
+from ottla.client.lowlevel import check_compacted, create_service_topic, discard_cancelled_errors, request_backup
 from ottla.connect.runtime.clients import connection_settings, open_admin
 from ottla.connect.worker.codec import StorageRecord
 from ottla.connect.worker.configs import Configs
@@ -225,6 +225,7 @@ class KafkaStorage(Storage):
             await check_compacted(admin, topic.name, "the worker's records")
         # Another worker may have just created the topic, so some brokers may not have its metadata yet.
         await admin.network.refresh_until_known({topic.name}, auto_create=False, timeout_ms=30_000)
+        await request_backup(admin, topic.name)
         (view,) = await admin.topics.describe([topic.name])
         if topic is self._topics[0] and len(view.partitions) != 1:
             text = f"the config topic {topic.name} has {len(view.partitions)} partitions: it must have one"

@@ -18,7 +18,7 @@ use crate::segment::Segment;
 pub struct LogIo {
     pub(crate) partition: PartitionId,
     /// Whether appends to this log may use the disk space that is reserved for critical writes.
-    pub(crate) critical: bool,
+    pub critical: bool,
     pub(crate) generation: AtomicU32,
     /// The log's checkpointed offsets.
     pub cell: Arc<CheckpointCell>,

@@ -88,7 +88,7 @@ pub(super) struct Remote {
     term: u64,
     /// In a diskless partition, the records below this offset were passed on for write-ahead objects.
     staged_offset: i64,
-    /// In a diskless partition, the records below this offset are safe in the bucket.
+    /// If the high watermark waits for the bucket, it may advance to this offset.
     stored_offset: i64,
     /// A digest of the state that was last announced.
     announced: (i64, u64, bool, bool),
@@ -163,6 +163,11 @@ impl State {
         self.log.config.remote.is_diskless
     }
 
+    /// Returns whether the high watermark waits for the bucket.
+    pub(super) fn awaits_bucket(&self) -> bool {
+        self.is_diskless() || (self.log.config.remote.awaits_bucket && self.leader.is_leader)
+    }
+
     pub(super) fn is_replaced(&self) -> bool {
         self.remote.as_ref().is_some_and(|remote| remote.is_replaced)
     }
@@ -175,7 +180,7 @@ impl State {
     /// Returns the offset that the high watermark may not pass, because the bucket lacks the records after it.
     pub(super) fn stored_offset(&self) -> i64 {
         match &self.remote {
-            Some(remote) if self.is_diskless() => remote.stored_offset,
+            Some(remote) if self.awaits_bucket() => remote.stored_offset,
             _ => i64::MAX,
         }
     }
@@ -190,8 +195,12 @@ impl State {
 
     /// Holds a new leader whose log may lack records that the bucket has.
     pub(super) fn hold_new_leader(&mut self, is_alone_in_sync: bool) {
-        let Some(remote) = &self.remote else { return };
-        let may_be_replaced = is_alone_in_sync && !remote.is_reconciled && self.leader.epoch > 0;
+        let Some(remote) = &mut self.remote else { return };
+        if !self.log.config.remote.is_diskless {
+            remote.stored_offset = 0; // the log may have been truncated since
+        }
+        let is_known_empty = self.log.config.remote.keeps_local && self.log.io.cell.clean_offset() == Some(0);
+        let may_be_replaced = is_alone_in_sync && !remote.is_reconciled && !is_known_empty && self.leader.epoch > 0;
         if self.is_diskless() {
             // Another broker may have led in between, so the fate of pending appends is unknown.
             self.leader.led_since_epoch = self.leader.epoch;
@@ -232,7 +241,11 @@ impl State {
             )
         } else {
             let has_tail = high_watermark.offset > remote.end_offset();
-            (high_watermark.segment, 0, has_tail, false)
+            // Each append to a backed-up topic is announced if it waits for the bucket, or is not a coordinator's.
+            let settings = log.config.remote;
+            let is_urgent = settings.awaits_bucket || (settings.keeps_local && !log.io.critical);
+            let end = if is_urgent { log.visible.offset } else { 0 };
+            (high_watermark.segment, end.unsigned_abs(), has_tail, false)
         };
         if std::mem::replace(&mut remote.announced, digest) != digest {
             log.post(Outcome::Remote);
@@ -308,6 +321,12 @@ impl Partition {
 
     /// Adds, drops or resets the remote state after a change of `remote.storage.enable` or of the tiering epoch.
     pub(super) fn configure_remote(&self, state: &mut State) {
+        if state.log.config.remote.awaits_bucket {
+            state.remember_ends();
+        } else if state.log.config.remote.keeps_local && state.leader.is_leader {
+            state.advance_high_watermark();
+            state.log.post(Outcome::Replicated);
+        }
         let config = state.log.config.remote;
         let wanted_epoch = config.is_enabled().then_some(config.tiering_epoch);
         if state.remote.as_ref().map(|remote| remote.tiering_epoch) == wanted_epoch {
@@ -372,6 +391,10 @@ impl Partition {
         let Some(remote) = &mut state.remote else { return };
         remote.bucket = Some(bucket);
         remote.reads.forget_times();
+        if state.log.config.remote.keeps_local && bucket.end_offset == 0 && state.log.next_offset == 0 {
+            // After a restart, this checkpoint distinguishes an empty log from a lost one without the store.
+            state.log.io.cell.set_clean_offset(0);
+        }
         state.advance_log_start_offset(bucket.start_offset);
         // The epoch file is not synced, so after a power failure it may lack the epochs below the local start.
         let local = state.log.epochs.entries();
@@ -475,7 +498,7 @@ impl Partition {
             state.log.producers = producers.into();
             state.high_watermark = state.log.visible;
             state.leader.epoch_start_offset = offset;
-            if state.is_diskless() {
+            if state.awaits_bucket() {
                 state.remember_ends();
             }
             term = state.remote.as_ref().map_or(0, |remote| remote.term);

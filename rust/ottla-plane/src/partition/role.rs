@@ -372,7 +372,9 @@ impl State {
 
     /// Stops tracking batch end positions, unless the high watermark waits for the bucket.
     fn forget_ends(&mut self) {
-        if !self.is_diskless() {
+        if self.log.config.remote.awaits_bucket {
+            self.remember_ends();
+        } else if !self.is_diskless() {
             self.log.ends = None;
         }
     }

@@ -186,7 +186,7 @@ def test_a_restore_repairs_what_refers_to_a_lost_tail(tmp_path: Path) -> None:
     restored = restore(settings["ottla.remote.storage.url"], tmp_path / "new")
     assert (restored.empty_topics, restored.lowered_offsets, restored.aborted_transactions) == (["local"], 1, 1)
     with ottla.embedded(tmp_path / "new", settings=settings) as new:
-        assert new.admin.offsets.committed("readers", None)[ORDERS].offset == 4  # three records, and the abort marker
+        assert new.admin.offsets.committed("readers", None)[ORDERS].offset == 3
         assert (len(new.records("orders")), new.records("orders", read_committed=True)) == (3, [])
     with pytest.raises(FileExistsError):
         restore(settings["ottla.remote.storage.url"], tmp_path / "new")

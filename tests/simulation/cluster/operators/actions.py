@@ -9,20 +9,19 @@ from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, Final
 
 import trio
+from msgspec.structs import asdict
 
 from ottla._common.topic_partition import TopicPartition
 from ottla._objects.store import StoreError
 from ottla._protocol.messages import describe_producers, offset_commit, write_txn_markers
-from ottla._protocol.messages.describe_transactions import DescribeTransactionsRequest
-from ottla._protocol.messages.metadata import MetadataRequest
 from ottla._protocol.versions import ApiKey
 from ottla.broker.clock import wall_ms
 from ottla.broker.remote.bucket import Bucket
 from ottla.broker.remote.runtime import read_cluster
 from ottla.broker.storage.data_dirs import open_data_dirs
-from ottla.errors import ErrorCode
 from ottla.offline import restore as restoring
-from tests.simulation.cluster.clients import GROUP, TRANSACTION, Client
+from ottla.offline.restore_repair import Repairs, repair_once
+from tests.simulation.cluster.clients import GROUP, Client
 from tests.simulation.cluster.loop import PROCESS, Process
 from tests.simulation.cluster.node import Node
 from tests.simulation.cluster.operators.workload import APPLICATION, LEDGER
@@ -36,44 +35,25 @@ class _Admin:
 
     def __init__(self, client: Client) -> None:
         self._client = client
-        self.topics = self.transactions = self.offsets = self.groups = self
-
-    async def list_topics(self, **_: Any) -> list[Any]:
-        topics = (await self._client.ask(None, ApiKey.METADATA, 9, MetadataRequest(topics=None))).topics
-        return [SimpleNamespace(name=t.name, partitions=[p.partition_index for p in t.partitions]) for t in topics]
+        self.network = self.transactions = self.offsets = self.groups = self
+        self.view = SimpleNamespace(brokers=(0,))
 
     async def producers(self, at: TopicPartition) -> list[Any]:
         request = describe_producers.DescribeProducersRequest(
             topics=(describe_producers.TopicRequest(name=at[0], partition_indexes=(at[1],)),)
         )
         found = await self._client.ask(at, ApiKey.DESCRIBE_PRODUCERS, 0, request, lambda r: r.topics[0].partitions[0])
-        return [(at, each) for each in found.active_producers if each.current_txn_start_offset >= 0]
+        return [
+            SimpleNamespace(**asdict(each), partition=at, transaction_start_offset=each.current_txn_start_offset)
+            for each in found.active_producers
+            if each.current_txn_start_offset >= 0
+        ]
 
-    async def find_hanging(self, partitions: Iterable[TopicPartition], **_: Any) -> list[Any]:
-        request = DescribeTransactionsRequest(transactional_ids=(APPLICATION,))
-        known = await self._client.ask(
-            (TRANSACTION, APPLICATION),
-            ApiKey.DESCRIBE_TRANSACTIONS,
-            0,
-            request,
-            lambda response: response.transaction_states[0],
-            [ErrorCode.TRANSACTIONAL_ID_NOT_FOUND],
-        )
-        covered = {(topic.topic, index, known.producer_id) for topic in known.topics for index in topic.partitions}
-        found = [each for at in partitions for each in await self.producers(at)]
-        return [_Producer(each) for each in found if (*each[0], each[1].producer_id) not in covered]
-
-    async def abort(self, producer: Any) -> None:
-        at, state = producer
-        marker = write_txn_markers.WritableTxnMarker(
-            producer_id=state.producer_id,
-            producer_epoch=state.producer_epoch,
-            transaction_result=False,
-            coordinator_epoch=max(state.coordinator_epoch, 0),
-            topics=(write_txn_markers.WritableTxnMarkerTopic(name=at[0], partition_indexes=(at[1],)),),
-        )
-        request = write_txn_markers.WriteTxnMarkersRequest(markers=(marker,))
-        await self._client.ask(at, ApiKey.WRITE_TXN_MARKERS, 1, request, lambda r: r.markers[0].topics[0].partitions[0])
+    async def send(self, _: int, api: ApiKey, request: write_txn_markers.WriteTxnMarkersRequest) -> Any:
+        (topic,) = request.markers[0].topics
+        at = topic.name, topic.partition_indexes[0]
+        found = await self._client.ask(at, api, 1, request, lambda r: r.markers[0].topics[0].partitions[0])
+        return SimpleNamespace(markers=[SimpleNamespace(topics=[SimpleNamespace(partitions=[found])])])
 
     async def list_offsets(self, wanted: Iterable[TopicPartition]) -> dict[TopicPartition, Any]:
         return {at: SimpleNamespace(offset=await self._client.latest_offset(at)) for at in wanted}
@@ -97,14 +77,6 @@ class _Admin:
             )
 
 
-class _Producer(tuple[TopicPartition, Any]):
-    __slots__ = ()
-
-    @property
-    def partition(self) -> TopicPartition:
-        return self[0]
-
-
 def _install(node: Node, source: Path) -> None:
     """Give a node the files of a directory."""
     directory = Path(node.log_dirs[0])
@@ -122,13 +94,13 @@ async def _restore(world: OperatedWorld, *, at_ms: int | None = None, interrupts
     directory, operator = Path(node.log_dirs[0]), Process(node.host)
     operator.node = node  # type: ignore[attr-defined]
 
-    async def repair(_: Any, restored: Any) -> None:
-        outcome.append(restored)
+    async def repair(_: Any, repairs: Repairs) -> None:
+        outcome.append(restored := repairs.restored)
         shutil.copytree(directory, f"{directory}-backup")
         _install(node, directory)
         cluster.cluster_id = restored.cluster_id
         node.start()
-        await Client(cluster, APPLICATION).run(lambda client: restoring._repair_once(_Admin(client), restored))  # type: ignore[arg-type]
+        await Client(cluster, APPLICATION).run(lambda client: repair_once(_Admin(client), repairs))  # type: ignore[arg-type]
 
     async def run() -> None:
         PROCESS.set(operator)
@@ -139,7 +111,7 @@ async def _restore(world: OperatedWorld, *, at_ms: int | None = None, interrupts
         dirs = open_data_dirs(
             [str(directory)], node_id=node.node_id, metadata_dir=str(directory), cluster_id=cluster_id
         )
-        restoring._repair = repair  # type: ignore[assignment]
+        restoring.repair = repair  # type: ignore[assignment, attr-defined]
         try:
             await restoring._restore(Bucket(world.store, attempts=6), stored, tag, directory, dirs, at_ms)
         except StoreError as error:

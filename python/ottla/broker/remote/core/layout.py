@@ -8,6 +8,9 @@ topics/<topic id>/<partition>/manifest                the only object of a parti
 topics/<topic id>/<partition>/<offset>-<claim>-<random>.log    batches as on disk, then a footer
 topics/<topic id>/<partition>/page-<claim>-<random>   old rows of the manifest
 wal/<node>-<random>/<number>                          new batches of all diskless partitions of one broker
+tails/<generation>-<writer>/<number>                  new batches of all backed-up partitions of one broker
+arrivals/<time>-<node>                                the high watermarks of one broker's partitions, up to that time
+past/<topic id>/<partition>/<time>-<offset>           batches of a backed-up partition, as a compaction found them then
 fences/<node>-<random>                                empty: that write-ahead log is closed for ever
 deleted/<topic id>[-<generation>]                     empty: that generation, or 0, has deleted the topic
 ```
@@ -100,6 +103,23 @@ def claim_of(name: str) -> int | None:
 
 def wal_key(wal: str, number: int) -> str:
     return f"wal/{wal}/{number:020}"
+
+
+def tail_key(generation: int, writer: str, number: int) -> str:
+    return f"tails/{generation}-{writer}/{number:020}"
+
+
+def arrivals_key(wall_ms: int, node_id: int) -> str:
+    return f"arrivals/{wall_ms:015}-{node_id}"
+
+
+def past_folder(topic_id: uuid.UUID, index: int) -> str:
+    return f"past/{topic_id.hex}/{index}"
+
+
+def leading_number(name: str) -> int:
+    """Return the generation of a folder in `tails`, or the time of an object in `arrivals` or `past`."""
+    return int(name.partition("-")[0])
 
 
 def fence_key(wal: str) -> str:

@@ -11,9 +11,18 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 PAGE_ROWS: Final = 512
+ARRIVALS_MAX: Final = 64
 
 Aborted: TypeAlias = tuple[int, int, int, int]
 """Producer id, first offset, offset of the marker, and the last stable offset after it."""
+
+
+class Arrival(NamedTuple):
+    """A partition's high watermark at a time on its leader's clock."""
+
+    wall_ms: int
+    leader_epoch: int
+    offset: int
 
 
 class Chunk(NamedTuple):
@@ -115,6 +124,8 @@ class Manifest(Struct, frozen=True, kw_only=True):
     """In memory, all rows. In the bucket, those after the last page."""
     garbage: tuple[tuple[str, int], ...] = ()
     """Objects that are no longer needed, each with the Unix time in ms since when. Readers may still use them."""
+    arrivals: tuple[Arrival, ...] = ()
+    """The latest ones, which may not be in the folder `arrivals` yet."""
 
     @property
     def offsets(self) -> tuple[int, int, int]:
@@ -151,6 +162,9 @@ class Manifest(Struct, frozen=True, kw_only=True):
     def deposes(self, generation: int, leader_epoch: int) -> bool:
         """Return whether a later leader has claimed the partition."""
         return (self.generation, self.leader_epoch) > (generation, leader_epoch)
+
+    def with_arrivals(self, arrivals: Iterable[Arrival]) -> Manifest:
+        return replace(self, arrivals=tuple(sorted({*self.arrivals, *arrivals})[-ARRIVALS_MAX:]))
 
     def appended(self, row: Row, epochs: Iterable[tuple[int, int]]) -> Manifest:
         known = self.last_epoch

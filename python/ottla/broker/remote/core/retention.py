@@ -13,12 +13,19 @@ from typing import Any, Final
 from ottla._config.definition import LONG_MAX
 from ottla.broker.config.bucket import STORAGE_DEFAULT
 from ottla.broker.config.effective import BrokerConfig, topic_setting
+from ottla.broker.config.endpoints import parse_endpoints
 from ottla.broker.config.keys import BROKER_KEYS
+from ottla.broker.config.protection import AUTHORIZER
 from ottla.broker.config.topic import TOPIC_KEYS
 from ottla.broker.metadata.core.image import ConfigResource
+from ottla.broker.security.listener_security import protocol_map
 
 BROKER_SETTINGS: Final = ConfigResource(100, "broker settings")
 """The resource in which a bucket's snapshot has the `recorded_settings` of its writer."""
+SECURED: Final = "ottla.is.secured"
+"""Not a broker setting: it is among the recorded ones if the writer has an authorizer, TLS or logins."""
+RESTORE_LISTENER: Final = "RESTORE"
+"""The listener of the node that a restore runs. Its login says nothing about the cluster."""
 
 _POLICY: Final = "cleanup.policy"
 _LAGS: Final = ("min.compaction.lag.ms", "max.compaction.lag.ms")
@@ -49,7 +56,14 @@ def recorded_settings(config: BrokerConfig) -> dict[str, str]:
     found = [(name, key, topic_setting(key, {}, config)[0]) for name, key in _TOPIC_DEFAULTS.items()]
     found += [(name, BROKER_KEYS[name], config.value(name)) for name in _BROKER_ONLY]
     texts = ((name, key, key.format(value) or "") for name, key, value in found)
-    return {name: text for name, key, text in texts if not key.is_default(text)}
+    recorded = {name: text for name, key, text in texts if not key.is_default(text)}
+    return recorded | {SECURED: "true"} if _is_secured(config) else recorded
+
+
+def _is_secured(config: BrokerConfig) -> bool:
+    protocols = protocol_map(config)
+    names = {listener.name for listener in parse_endpoints(config.text("listeners") or "")} - {RESTORE_LISTENER}
+    return bool(config.text(AUTHORIZER)) or any(protocols.get(name, "PLAINTEXT") != "PLAINTEXT" for name in names)
 
 
 def overrides_to_keep(

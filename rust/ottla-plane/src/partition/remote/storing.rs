@@ -116,6 +116,18 @@ impl Partition {
         Ok(Staged::Batches(offset..last_offset + 1, end))
     }
 
+    /// Lets the high watermark of a backed-up partition advance to `offset`, if it is still led in `leader_epoch`.
+    /// Non-blocking.
+    pub fn confirm_backed_up(&self, leader_epoch: i32, offset: i64) {
+        let mut state = lock(&self.state);
+        let is_leading = state.leader.is_leader && state.leader.epoch == leader_epoch && !state.is_diskless();
+        if let Some(remote) = state.remote.as_mut().filter(|_| is_leading) {
+            remote.stored_offset = remote.stored_offset.max(offset);
+            state.advance_high_watermark();
+            state.log.post(Outcome::Replicated);
+        }
+    }
+
     /// Lets the high watermark advance to `offset`, unless the partition was held since `term`. Non-blocking.
     pub fn confirm_stored(&self, term: u64, offset: i64) {
         let mut state = lock(&self.state);
