@@ -1,7 +1,9 @@
-"""The compiled writer of JSON against the encoder that defines the format."""
+"""The native writer of JSON against the encoder that defines the format."""
 
 from __future__ import annotations
 
+import random
+from dataclasses import replace
 from datetime import date
 from decimal import Decimal
 from typing import Any
@@ -23,11 +25,20 @@ from ottla.connect.api import (
     optional,
     struct,
 )
-from ottla.connect.convert.json_values import encoder, write_json
+from ottla.connect.connectors.changes.types import Modes
+from ottla.connect.convert.json_values import Style, encoder, write_json
 from ottla.connect.convert.json_writer import writer
 
 SCHEMAS = [BOOLEAN, BYTES, DATE, DECIMAL(2), FLOAT64, INT8, INT64, STRING, array(INT8), struct({}), struct({"a": INT8})]
+SCHEMAS += [DECIMAL(0), DECIMAL(-2), Modes().decimal_type(10, 2)[0], Modes().date_type()[0]]
+SCHEMAS += [Modes().timestamp_type(3)[0], Modes(time="nanoseconds").timestamp_type(6)[0]]
+STYLES = [Style(), Style(True, True), Style(True, True, ("decimal", "time"))]
 VALUES = [
+    "".join(map(chr, range(300))) + "\u2028😀",
+    "\ud800",
+    "\x001\x00",
+    *map(Decimal, ("NaN", "-Infinity", "-1.28", "1.28", "-0.00", "1E+2", "7", "0.001", "9" * 37 + ".00")),
+    1e16,
     None,
     True,
     127,
@@ -54,12 +65,29 @@ def outcome(write: Any, value: Any) -> str:
         return repr(error)
 
 
-@pytest.mark.parametrize("flag", [False, True])
-@pytest.mark.parametrize("part", [*SCHEMAS, *map(optional, SCHEMAS), optional(STRING, default="x")])
-def test_text_and_errors_are_the_same(part: Schema, flag: bool) -> None:
-    schema, shared = struct({"inner": struct({NAME: part, "b": optional(INT8)})}), {}
-    write, encode = (make(schema, numeric=flag, keep_null=flag) for make in (writer, encoder))
-    for value in VALUES:
-        shared[NAME] = value
-        expected = outcome(lambda v: write_json(encode(v)).decode(), {"inner": shared})
-        assert [outcome(write, {"inner": shared}) for _ in range(3)] == [expected] * 3
+def assert_same(schema: Schema, style: Style, values: list[Any]) -> None:
+    write, encode = writer(schema, style), encoder(schema, style)
+    for value in values:
+        assert outcome(write, value) == outcome(lambda v: write_json(encode(v)), value)
+
+
+@pytest.mark.parametrize("style", STYLES)
+def test_text_and_errors_are_the_same(style: Style) -> None:
+    for part in [*SCHEMAS, *map(optional, SCHEMAS), optional(STRING, default="x"), replace(INT8, default=1)]:
+        schema = struct({"inner": struct({NAME: part, "b": optional(INT8)})})
+        assert_same(schema, style, [{"inner": {NAME: value}} for value in VALUES])
+
+
+@pytest.mark.parametrize("style", STYLES)
+def test_numbers_and_times_of_all_sizes(style: Style) -> None:
+    chance = random.Random(0)
+    numbers = [sign * 2**bits + step for bits in range(130) for sign in (1, -1) for step in (-1, 0, 1)]
+    numbers += [chance.randrange(-(10**digits), 10**digits) for digits in range(20) for _ in range(50)]
+    assert_same(DECIMAL(2), style, [Decimal(f"{number}E-2") for number in numbers])
+    assert_same(BYTES, style, [chance.randbytes(size) for size in range(9)])
+    for schema in (Modes().date_type()[0], Modes().timestamp_type(3)[0], Modes().timestamp_type(6)[0]):
+        assert_same(schema, style, [*numbers, -719_163, -719_162, 2_932_896, 2_932_897, *range(11_000, 11_400)])
+
+
+def test_a_string_never_becomes_a_number() -> None:
+    assert write_json(["\x001\x00", Decimal("1.50")]) == b'["\\u00001\\u0000",1.50]'

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from ottla.connect.connectors.changes.chunks import Chunk, Snapshot
-from ottla.connect.connectors.changes.envelope import Change, Table, TableId, records_of
+from ottla.connect.connectors.changes.envelope import Table, TableId
 from ottla.connect.connectors.mysql import ddl
 from ottla.connect.connectors.mysql.columns import NOW, SOURCE, Column
 from ottla.connect.connectors.mysql.database import position_of
@@ -153,8 +153,7 @@ def test_the_tables_that_a_statement_may_change(statement: str, expected: set[Ta
 
 
 def test_a_key_change_becomes_a_delete_and_a_create() -> None:
-    change = Change(TABLE, "u", {"id": 1, "name": "x"}, {"id": 2, "name": "x"}, {})
-    records = records_of(change, now_ms=5, offset={"pos": 1}, tombstones=True)
+    records = TABLE.records("u", (1, "x"), (2, "x"), {}, 5, tombstones=True)
     told = [(r.key, None if r.value is None else r.value["op"], [h.key for h in r.headers]) for r in records]
     assert told == [
         ({"id": 1}, "d", ["__debezium.newkey"]),

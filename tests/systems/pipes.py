@@ -17,12 +17,10 @@ from ottla.client import NewTopic
 from ottla.client.sync import Admin, Consumer
 from ottla.connect.api import SourceRecord
 from ottla.connect.convert.json import JsonConfig, JsonConverter
-from ottla.connect.pipeline import SourceBatch
 from ottla.connect.plugins import find
 from ottla.connect.runtime.source import Context, last_offsets
 from ottla.connect.settings import read_config
 from ottla.testing.broker import BrokerProcess
-from tests.kit.changes import assert_same_bytes
 from tests.kit.connect_worker import distributed
 from tests.systems.servers import Server, classpath, free_port, install, wait_until
 
@@ -210,9 +208,7 @@ class Source:
         self.task.stop()
 
     def poll(self) -> list[SourceRecord]:
-        if isinstance(polled := self.task.poll(), SourceBatch):
-            assert_same_bytes(polled)
-        records = list(polled)
+        records = list(self.task.poll())
         offsets, self.context.advanced = last_offsets(records) or self.context.advanced, []
         if offsets:
             self.context.on_offsets(offsets)

@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import final
 
 from ottla._native._commits import *
+from ottla._native._connect import *
 from ottla._native._maintenance import *
 from ottla._native._messages import *
 from ottla._native._plans import *

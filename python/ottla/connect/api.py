@@ -67,6 +67,7 @@ from ottla.connect.schema import (
 from ottla.connect.settings import ConfigError, Secret, Setting
 
 C = TypeVar("C")
+_new = object.__new__
 Json = Mapping[str, Any]
 """A JSON object. Source partitions and offsets are stored in this form."""
 Positions = Mapping[TopicPartition, Position | int]
@@ -133,10 +134,14 @@ class ConnectRecord:
 
     def derive(self, **changes: Any) -> Self:
         """Return a shallow copy of the record with the given fields replaced."""
-        made = copy(self)
+        made = self._copy()
         for name, value in changes.items():
             setattr(made, name, value)
         return made
+
+    def _copy(self) -> Self:
+        """Copy the record. Subclasses assign each field, which is ten times faster than `copy`."""
+        return copy(self)
 
 
 @dataclass(slots=True, kw_only=True)
@@ -154,6 +159,16 @@ class SourceRecord(ConnectRecord):
 
     source_partition: Json = field(default_factory=dict)
     source_offset: Json | None = None
+
+    def _copy(self) -> Self:
+        if type(self) is not SourceRecord:
+            return copy(self)
+        made = _new(type(self))
+        made.topic, made.partition, made.timestamp_ms = self.topic, self.partition, self.timestamp_ms
+        made.key, made.key_schema, made.headers = self.key, self.key_schema, self.headers
+        made.value, made.value_schema = self.value, self.value_schema
+        made.source_partition, made.source_offset = self.source_partition, self.source_offset
+        return made
 
 
 @dataclass(slots=True, kw_only=True)
@@ -213,6 +228,17 @@ class SinkRecord(ConnectRecord):
     original_topic: str
     original_partition: int
     consumed: Any = field(default=None, repr=False, compare=False)
+
+    def _copy(self) -> Self:
+        if type(self) is not SinkRecord:
+            return copy(self)
+        made = _new(type(self))
+        made.topic, made.partition, made.timestamp_ms = self.topic, self.partition, self.timestamp_ms
+        made.key, made.key_schema, made.headers = self.key, self.key_schema, self.headers
+        made.value, made.value_schema, made.consumed = self.value, self.value_schema, self.consumed
+        made.offset, made.timestamp_type = self.offset, self.timestamp_type
+        made.original_topic, made.original_partition = self.original_topic, self.original_partition
+        return made
 
     @property
     def origin(self) -> TopicPartition:

@@ -5,18 +5,19 @@ An error carries the stage and the class that failed, for the dead letter queue'
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Mapping
 from dataclasses import dataclass, replace
 from typing import Any, Final, Literal, TypeVar
 
 from ottla._common.topics import is_valid_name
+from ottla._schemas.framing import ID_HEADERS, framed
 from ottla.connect.access import current
 from ottla.connect.api import (
     ConnectRecord,
     DataError,
     Header,
-    Json,
     RetriableError,
+    Schema,
     SinkRecord,
     SourceRecord,
     SourceValues,
@@ -47,14 +48,38 @@ class StageError(Exception):
         self.stage, self.class_name, self.error = stage, class_name, error
 
 
-def configured(name: str, kind: Kind, texts: Mapping[str, str], **options: Any) -> Any:
+def own_defaults(connector: Mapping[str, str]) -> dict[str, str]:
+    """Return the defaults that keep values, for a connector and its converters and transforms.
+
+    A connector that is named by a Java class has none: it writes the bytes of that class.
+    """
+    name = connector.get("connector.class", ".")
+    if "." in name and ":" not in name and not name.startswith("ottla."):
+        return {}
+    chosen = {"decimal": "value.converter.decimal.format" in connector, "time": "time.precision.mode" in connector}
+    return {
+        "replace.null.with.default": "false",
+        "decimal.format": "NUMERIC",
+        "plain.types": ",".join(kind for kind, is_chosen in chosen.items() if not is_chosen),
+        "object.additional.properties": "false",
+        "schema.constraints": "false",
+    }
+
+
+def configured(
+    name: str, kind: Kind, texts: Mapping[str, str], defaults: Mapping[str, str] | None = None, **options: Any
+) -> Any:
     """Create a converter, transform or predicate from its settings.
+
+    `defaults` do not apply under Debezium's and Confluent's class names.
 
     Raises:
         UnknownPlugin: The class cannot be loaded.
         InvalidConfig: A setting is invalid.
     """
     made = find(name, kind).load()
+    if defaults and not name.startswith(("io.debezium.", "io.confluent.")):
+        texts = {**defaults, **texts}
     return made(read_config(made.config_type, texts), **options)
 
 
@@ -74,9 +99,6 @@ class _Step:
     transform: Transform[Any]
     predicate: Predicate[Any] | None
     negate: bool
-
-    def applies(self, record: ConnectRecord) -> bool:
-        return self.predicate is None or self.predicate.test(record) != self.negate
 
 
 class Transforms:
@@ -101,7 +123,7 @@ class Transforms:
                 raise ValueError(f"transforms.{alias}.predicate is {wanted!r}, which predicates= does not name")
             step = _Step(
                 find(class_name, "transformation").name,
-                configured(class_name, "transformation", texts),
+                configured(class_name, "transformation", texts, own_defaults(config)),
                 predicates[wanted] if wanted else None,
                 texts.get("negate", "").strip().lower() == "true",
             )
@@ -124,7 +146,7 @@ class Transforms:
         router: _Step | None = None
         for step in self._steps:
             try:
-                if not step.applies(record):
+                if step.predicate is not None and step.predicate.test(record) == step.negate:
                     continue
                 made = step.transform.apply(record)
             except Exception as error:
@@ -141,18 +163,13 @@ class Transforms:
         return record
 
 
-class SourceBatch(Sequence[SourceRecord]):
-    """The records of a poll that share one source offset, and that can be serialized without an object for each."""
-
-    source_partition: Json
-    source_offset: Json
-
-    def to_kafka(self, converters: Converters, now_ms: int) -> list[Produced] | None:
-        """Return what `Converters.to_kafka` would for each record, or None if that has to be called instead."""
-        raise NotImplementedError
-
-
 SIMPLE_HEADERS: Final = "org.apache.kafka.connect.storage.SimpleHeaderConverter"
+
+
+def _passed(writer: Any, reader: Converter, topic: str, schema: Schema | None, value: Any) -> tuple[Schema | None, Any]:
+    if hasattr(writer, "round_trip"):  # its bytes would need a schema's id
+        return writer.round_trip(schema, value)  # type: ignore[no-any-return]
+    return reader.from_bytes(topic, writer.to_bytes(topic, schema, value))
 
 
 class Converters:
@@ -162,6 +179,9 @@ class Converters:
         self._key_class, self.key = self._make("key.converter", "converter", connector, worker)
         self._value_class, self.value = self._make("value.converter", "converter", connector, worker)
         self._header_class, self.header = self._make("header.converter", "header_converter", connector, worker)
+        pairs = zip(ID_HEADERS, (self.value, self.key), strict=True)
+        self._id_headers = {name for name, converter in pairs if hasattr(converter, "round_trip")}
+        """The headers with a schema's id that the converters read."""
 
     @staticmethod
     def _make(name: str, kind: Kind, connector: Mapping[str, str], worker: Mapping[str, str]) -> tuple[str, Converter]:
@@ -170,7 +190,8 @@ class Converters:
         # The operator wrote the worker's settings, so their key stores need not be in `ottla.allowed.paths`.
         access = replace(current(), may_use_any_path=True) if config is worker else current()
         with access.applied():
-            made = configured(class_name, kind, below(name + ".", config), is_key=name == "key.converter")
+            texts = below(name + ".", config)
+            made = configured(class_name, kind, texts, own_defaults(connector), is_key=name == "key.converter")
         return find(class_name, kind).name, made
 
     def to_kafka(self, record: SourceRecord, now_ms: int) -> Produced:
@@ -191,6 +212,19 @@ class Converters:
         at_ms = record.timestamp_ms
         return topic, record.partition, key, value, now_ms if at_ms is None or at_ms < 0 else at_ms, headers
 
+    def as_read(self, record: SourceRecord, reader: Converters) -> SinkRecord:
+        """Return what `reader` would get from the record's bytes. No schema is registered. May raise `StageError`."""
+        topic, stage, class_name = record.topic, "KEY_CONVERTER", self._key_class
+        made = SinkRecord(topic=topic, value=None, offset=0, original_topic=topic, original_partition=0, partition=0)
+        try:
+            made.key_schema, made.key = _passed(self.key, reader.key, topic, record.key_schema, record.key)
+            stage, class_name = "VALUE_CONVERTER", self._value_class
+            made.value_schema, made.value = _passed(self.value, reader.value, topic, record.value_schema, record.value)
+        except Exception as error:
+            raise StageError(stage, class_name, error) from error  # type: ignore[arg-type]
+        made.timestamp_ms, made.headers = record.timestamp_ms or 0, record.headers
+        return made
+
     def values_to_kafka(self, batch: SourceValues) -> list[bytes | None] | None:
         """Serialize a batch's values. None means that it needs `to_kafka` per record, which also reports errors."""
         topic, schema, convert = batch.topic, batch.value_schema, self.value.to_bytes
@@ -209,11 +243,18 @@ class Converters:
         made.offset, made.timestamp_ms = record.offset, record.timestamp_ms
         made.timestamp_type, made.consumed, made.headers = "CreateTime", record, ()
         stage, class_name = "KEY_CONVERTER", self._key_class
+        key, value, headers = record.key, record.value, record.headers
+        if headers and (ids := {name for name, _ in headers} & self._id_headers):
+            if key is not None and ID_HEADERS[True] in ids:
+                key = framed(key, headers, is_key=True)
+            if value is not None and ID_HEADERS[False] in ids:
+                value = framed(value, headers)
+            headers = [header for header in headers if header[0] not in ids]
         try:
-            made.key_schema, made.key = self.key.from_bytes(topic, record.key)
+            made.key_schema, made.key = self.key.from_bytes(topic, key)
             stage, class_name = "VALUE_CONVERTER", self._value_class
-            made.value_schema, made.value = self.value.from_bytes(topic, record.value)
-            for name, data in record.headers:
+            made.value_schema, made.value = self.value.from_bytes(topic, value)
+            for name, data in headers:
                 stage, class_name = "HEADER_CONVERTER", self._header_class
                 schema, found = self.header.from_bytes(topic, data)
                 made.headers += (Header(name, found, schema),)

@@ -87,6 +87,11 @@ class Schema:
         """The schemas of a struct's fields, by name and in order."""
         return {f.name: f.schema for f in self.fields}
 
+    @cached_property
+    def field_defaults(self) -> dict[str, Any]:
+        """The defaults of those fields of a struct that have one, by name."""
+        return {f.name: f.schema.default for f in self.fields if f.schema.default is not None}
+
 
 INT8: Final = Schema(SchemaType.INT8)
 INT16: Final = Schema(SchemaType.INT16)
@@ -104,6 +109,9 @@ DATE_NAME: Final = _LOGICAL + "Date"
 TIME_NAME: Final = _LOGICAL + "Time"
 TIMESTAMP_NAME: Final = _LOGICAL + "Timestamp"
 SCALE: Final = "scale"
+PRECISION: Final = "connect.decimal.precision"
+UNIT: Final = "unit"
+"""The parameter that is `us` for a `TIME` or a `TIMESTAMP` whose values have microseconds."""
 
 DATE: Final = Schema(SchemaType.INT32, name=DATE_NAME, version=1)
 TIME: Final = Schema(SchemaType.INT32, name=TIME_NAME, version=1)

@@ -41,7 +41,7 @@ impl JsonEncoder {
 }
 
 /// Returns `None` for subclasses, other types, keys that are not strings, integers beyond 64 bits, NaN and infinities.
-fn write(value: &Bound<'_, PyAny>, out: &mut Vec<u8>, depth: usize) -> Option<()> {
+pub fn write(value: &Bound<'_, PyAny>, out: &mut Vec<u8>, depth: usize) -> Option<()> {
     if let Ok(text) = value.cast_exact::<PyString>() {
         serde_json::to_writer(out, text.to_str().ok()?).ok()
     } else if value.is_exact_instance_of::<PyInt>() {

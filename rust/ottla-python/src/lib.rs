@@ -4,6 +4,7 @@
 mod buffers;
 mod codec;
 mod commits;
+mod connect;
 mod connections;
 mod data_plane;
 mod delivery;
@@ -44,6 +45,10 @@ mod _native {
     use crate::codec::{PlanReader, PlanWriter};
     #[pymodule_export]
     use crate::commits::CommitGate;
+    #[pymodule_export]
+    use crate::connect::json::SchemaJsonWriter;
+    #[pymodule_export]
+    use crate::connect::rows::{MySqlRows, RowConverter, pgoutput_row};
     #[pymodule_export]
     use crate::connections::CachedResponseHandle;
     #[pymodule_export]

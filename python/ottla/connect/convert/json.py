@@ -3,17 +3,19 @@
 from __future__ import annotations
 
 import json
-from dataclasses import dataclass
+from collections.abc import Callable
+from dataclasses import dataclass, replace
 from typing import Annotated, Any, Final
 
 from ottla.connect.api import DataError, Setting
 from ottla.connect.convert.json_schemas import from_json, to_json
-from ottla.connect.convert.json_values import Convert, decoder, read_json, write_json
-from ottla.connect.convert.json_writer import preparer, writer
-from ottla.connect.schema import PerSchema, Schema
+from ottla.connect.convert.json_values import Convert, Number, Style, decoder, read_json, write_json
+from ottla.connect.convert.json_writer import writer
+from ottla.connect.schema import DECIMAL_NAME, PerSchema, Schema
 from ottla.connect.settings import ConfigType
 
 _scan = json.JSONDecoder().raw_decode
+_scan_exactly = json.JSONDecoder(parse_float=Number).raw_decode
 
 
 def _check_schema(text: str | None) -> str | None:
@@ -80,6 +82,16 @@ class JsonConfig:
             display_name="Replace null with default",
         ),
     ] = True
+    plain_types: Annotated[
+        tuple[str, ...],
+        Setting(
+            "The types that are readable without a schema if schemas.enable is false. decimal: a number, or a string "
+            "if it may have more than 15 digits. time: dates and times in ISO 8601.",
+            importance="LOW",
+            group="Serialization",
+            choices=("decimal", "time"),
+        ),
+    ] = ()
 
 
 _SMALL_BYTES_MAX: Final = 4096
@@ -110,15 +122,18 @@ class JsonConverter:
     config_type = JsonConfig
 
     def __init__(self, config: JsonConfig, *, is_key: bool = False) -> None:
-        self.has_schemas = config.schemas_enable
-        numeric, keep_null = config.decimal_format.upper() == "NUMERIC", not config.replace_null_with_default
-        self._writers = PerSchema(lambda s: writer(s, numeric=numeric, keep_null=keep_null))
-        self._beginnings: PerSchema[bytes] = PerSchema(lambda s: b'{"schema":%b,"payload":' % write_json(to_json(s)))
+        self._config, self.has_schemas = config, config.schemas_enable
+        self._keep_null = keep_null = not config.replace_null_with_default
+        plain = () if self.has_schemas else config.plain_types
+        self._style = Style(config.decimal_format.upper() == "NUMERIC", keep_null, plain)
+        self._writers = PerSchema(self._writer)
+        self._schema: Schema | None = None
+        """The schema that `_write` is for. Most records have that of their predecessor."""
         fixed = from_json(read_json(config.schema_content.encode())) if config.schema_content else None
-        self.is_numeric, self._keep_null = numeric, keep_null
         self._fixed = (fixed, decoder(fixed, keep_null=keep_null)) if fixed is not None else None
         self._last: tuple[bytes, Schema | None, Convert] = b"", None, decoder(None)
         """The last envelope up to its payload, with its schema."""
+        self._scan = _scan
         self._decoders: dict[bytes, tuple[Schema | None, Convert]] = {}
 
     def to_bytes(self, topic: str, schema: Schema | None, value: Any) -> bytes | None:
@@ -127,41 +142,37 @@ class JsonConverter:
                 return None
             written = write_json(value)
             return b'{"schema":null,"payload":%b}' % written if self.has_schemas else written
-        try:
-            written = self._writers(schema)(value).encode()
-        except UnicodeEncodeError as error:
-            raise DataError(f"a string is not valid Unicode: {error}") from None
-        return self._beginnings(schema) + written + b"}" if self.has_schemas else written
+        if schema is not self._schema:
+            self._write, self._schema = self._writers(schema), schema
+        return self._write(value)
 
-    @property
-    def replaces_null(self) -> bool:
-        """Whether a null is written as its field's default."""
-        return not self._keep_null
+    def with_readable_decimals(self) -> JsonConverter:
+        """Return this converter, or a similar one if it writes decimals in base64 without their scale."""
+        if self.has_schemas or self._style.numeric:
+            return self
+        return JsonConverter(replace(self._config, plain_types=(*self._config.plain_types, "decimal")))
 
-    def beginning(self, schema: Schema) -> bytes:
-        """Return the bytes before the payload, which a closing brace follows. They are empty without schemas."""
-        return self._beginnings(schema) if self.has_schemas else b""
-
-    def preparer(self, schema: Schema) -> Convert:
-        """Return a function that turns a value into one for which `msgspec.json` writes the converter's payload."""
-        return preparer(schema, numeric=self.is_numeric, keep_null=self._keep_null)
+    def _writer(self, schema: Schema) -> Callable[[Any], bytes]:
+        if not self.has_schemas:
+            return writer(schema, self._style)
+        return writer(schema, self._style, b'{"schema":%b,"payload":' % write_json(to_json(schema)), b"}")
 
     def from_bytes(self, topic: str, data: bytes | None) -> tuple[Schema | None, Any]:
         if data is None:
             return None, None
         beginning, schema, decode = self._last
         # Fast path: skip the schema if it is the same as in the previous record. It makes up most of the bytes.
-        if beginning and data.startswith(beginning):
+        if schema and data.startswith(beginning):
             try:
-                payload, end = _scan(text := data[len(beginning) :].decode())
+                payload, end = self._scan(text := data[len(beginning) :].decode())
             except (ValueError, RecursionError):
                 text, end = "", 0  # `read_json` below reports the error
             if text[end:] == "}":
                 _check_expansion(schema, data, len(beginning))
                 return schema, decode(payload)
-        found = read_json(data)
         if not self.has_schemas:
-            return None, found
+            return None, read_json(data)
+        found = read_json(data, Number)
         if self._fixed is not None:
             _check_expansion(self._fixed[0], data, 0)
             return self._fixed[0], self._fixed[1](found)
@@ -172,7 +183,7 @@ class JsonConverter:
             )
         schema, decode = self._decoder(found["schema"])
         _check_expansion(schema, data, 0)
-        return schema, decode(found["payload"])
+        return schema, decode(found["payload"]) if schema else read_json(data)["payload"]
 
     def _decoder(self, written: Any) -> tuple[Schema | None, Convert]:
         key = write_json(written)
@@ -183,5 +194,6 @@ class JsonConverter:
             if len(self._decoders) >= 1_000:
                 self._decoders.clear()
             self._decoders[key] = found
+        self._scan = _scan_exactly if DECIMAL_NAME.encode() in key else _scan
         self._last = b'{"schema":%b,"payload":' % key, *found
         return found

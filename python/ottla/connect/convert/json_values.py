@@ -7,15 +7,19 @@ import binascii
 import json
 import math
 import re
+import secrets
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from datetime import date, datetime
 from datetime import time as time_of_day
 from decimal import Decimal
-from typing import Any, Final
+from typing import Any, Final, Literal, NamedTuple
 
+from ottla._schemas.logical import LOGICAL, nanoseconds_of, reader_of
+from ottla._schemas.types import MS
 from ottla.connect.api import DataError
-from ottla.connect.convert.logical import days_of, ms_of, ms_of_day, plain_form
-from ottla.connect.schema import DECIMAL_NAME, Schema, SchemaType
+from ottla.connect.convert.logical import days_of, plain_form, scale_of
+from ottla.connect.schema import DECIMAL_NAME, PRECISION, Schema, SchemaType
 
 Convert = Callable[[Any], Any]
 DEPTH_MAX: Final = 200
@@ -30,6 +34,30 @@ _PYTHON: Final[Mapping[SchemaType, type | tuple[type, ...]]] = {
     SchemaType.MAP: Mapping,
     SchemaType.STRUCT: Mapping,
 }
+
+
+class Style(NamedTuple):
+    """The options of `JsonConverter` for writing."""
+
+    numeric: bool = False
+    """Write decimals as numbers instead of base64."""
+    keeps_null: bool = False
+    """Write nulls even if the schema has a default."""
+    plain: tuple[str, ...] = ()
+    """`decimal` and `time`: write these logical types so that a reader needs no schema."""
+
+    def is_plain(self, schema: Schema) -> bool:
+        logical = LOGICAL.get(schema.name)
+        if logical is None or not (logical.unit_ns or logical.kind == "decimal"):
+            return False
+        return ("time" if logical.unit_ns else "decimal") in self.plain
+
+    def decimal_form(self, schema: Schema) -> Literal["base64", "number", "text"]:
+        """Without a schema, most readers take a number with a fraction as a double, which holds 15 digits."""
+        if "decimal" not in self.plain:
+            return "number" if self.numeric else "base64"
+        precision = schema.parameters.get(PRECISION, "")
+        return "number" if precision.isdecimal() and int(precision) <= (15 if scale_of(schema) else 18) else "text"
 
 
 def float_to_json(value: float) -> Any:
@@ -76,19 +104,15 @@ def _identity(value: Any) -> Any:
     return value
 
 
-def encoder(schema: Schema | None, *, numeric: bool = False, keep_null: bool = False, name: str = "") -> Convert:
-    """Return a function that prepares a value for `json`, or raises DataError if it does not match the schema.
+def encoder(schema: Schema | None, style: Style = Style(), name: str = "") -> Convert:  # noqa: B008  immutable
+    """Return a function that prepares a value for `write_json`, or raises DataError if it does not match the schema.
 
-    Args:
-        schema: The schema of the values.
-        numeric: Write decimals as numbers instead of base64.
-        keep_null: Write nulls even if the schema has a default.
-        name: The field name for error messages.
+    `name` is the field's name, for error messages.
     """
     if schema is None:
         return _identity
-    inner = _encoder(schema, numeric, keep_null, name)
-    default = None if keep_null or schema.default is None else inner(schema.default)
+    inner = _encoder(schema, style, name)
+    default = None if style.keeps_null or schema.default is None else inner(schema.default)
 
     def encode(value: Any) -> Any:
         if value is None:
@@ -100,23 +124,38 @@ def encoder(schema: Schema | None, *, numeric: bool = False, keep_null: bool = F
     return encode
 
 
-def _encoder(schema: Schema, numeric: bool, keep_null: bool, name: str) -> Convert:
+def _encoder(schema: Schema, style: Style, name: str) -> Convert:
     check = checker(schema, name)
 
     def below(part: Schema | None, part_name: str) -> Convert:
-        return encoder(part, numeric=numeric, keep_null=keep_null, name=part_name)
+        return encoder(part, style, part_name)
 
     if (logical := plain_form(schema)) is not None:
-        python_type, to_plain, _ = logical
-        if schema.name == DECIMAL_NAME:
-            to_plain = _decimal_number(to_plain) if numeric else _then_base64(to_plain)
+        python_type, to_stored, _ = logical
+        form = style.decimal_form(schema) if schema.name == DECIMAL_NAME else "iso" if style.is_plain(schema) else ""
 
         def encode_logical(value: Any) -> Any:
             if not isinstance(value, python_type):
                 raise mismatch(value, schema, name)
-            return to_plain(value)
+            try:
+                stored = to_stored(value)
+            except DataError as error:
+                raise DataError(f"the field {name!r}: {error}") from None
+            if form in ("base64", ""):
+                return base64.b64encode(stored).decode() if form else stored
+            return _number(value) if form == "number" else _text(value)
 
         return encode_logical
+    if style.is_plain(schema):
+        read = reader_of(LOGICAL[schema.name])
+
+        def encode_plain(value: Any) -> Any:
+            check(value)
+            with suppress(ValueError):  # an infinite time, or one that ISO 8601 lacks, stays a number
+                return _text(read(value))
+            return value
+
+        return encode_plain
     if schema.type in (SchemaType.FLOAT32, SchemaType.FLOAT64):
         return lambda value: float_to_json(check(value))
     if schema.type is SchemaType.BYTES:
@@ -135,24 +174,18 @@ def _encoder(schema: Schema, numeric: bool, keep_null: bool, name: str) -> Conve
     return check
 
 
-def _then_base64(to_bytes: Convert) -> Convert:
-    return lambda value: base64.b64encode(to_bytes(value)).decode()
-
-
-def _decimal_number(check: Convert) -> Convert:
-    def convert(value: Decimal) -> Any:
-        check(value)
-        return _number(value)
-
-    return convert
+def _text(value: Any) -> str:
+    return f"{value:f}" if isinstance(value, Decimal) else str(value.isoformat())
 
 
 def _number(value: Decimal) -> str:
     """Wrap a decimal as a marked string that `write_json` unwraps, since `json` writes at most 17 digits."""
-    return f"\0{value:f}\0"
+    return f"{_MARK}{value:f}" if value.is_finite() else str(value)
 
 
-_WRAPPED_NUMBER: Final = re.compile(r'"\\u0000(-?[0-9.]+)\\u0000"')
+_MARK: Final = secrets.token_hex()
+"""A prefix that no string in a record has."""
+_WRAPPED_NUMBER: Final = re.compile(f'"{_MARK}([^"]+)"')
 
 
 def decoder(schema: Schema | None, name: str = "", *, keep_null: bool = False) -> Convert:
@@ -209,13 +242,20 @@ def _from_base64(value: Any, schema: Schema, name: str) -> bytes:
         raise mismatch(value, schema, name) from None
 
 
+class Number(float):
+    """A JSON number that keeps its text, for a field that turns out to be a decimal."""
+
+    def __init__(self, text: str) -> None:
+        self.text = text
+
+
 def _decimal_decoder(schema: Schema, from_bytes: Convert, name: str) -> Convert:
     def decode(value: Any) -> Decimal:
         if isinstance(value, str):
             found: Decimal = from_bytes(_from_base64(value, schema, name))
             return found
         if isinstance(value, int | float) and not isinstance(value, bool):
-            return Decimal(repr(value))
+            return Decimal(value.text if isinstance(value, Number) else repr(value))
         raise mismatch(value, schema, name)
 
     return decode
@@ -225,12 +265,11 @@ def _plain(value: Any) -> Any:
     """Convert a type that `json` cannot serialize."""
     if isinstance(value, bytes):
         return base64.b64encode(value).decode()
-    if isinstance(value, datetime):
-        return ms_of(value)
+    if isinstance(value, datetime | time_of_day):
+        ms, rest = divmod(nanoseconds := nanoseconds_of(value), MS)
+        return _number(Decimal(nanoseconds) / MS) if rest else ms
     if isinstance(value, date):
         return days_of(value)
-    if isinstance(value, time_of_day):
-        return ms_of_day(value)
     if isinstance(value, Decimal):
         return _number(value)
     raise DataError(f"a value without a schema has {type(value).__name__}, which JSON cannot represent")
@@ -259,15 +298,15 @@ def write_json(value: Any) -> bytes:
         text = json.dumps(_without_infinity(value), separators=(",", ":"), ensure_ascii=False, default=_plain)
     except (TypeError, RecursionError) as error:
         raise DataError(f"a value cannot be represented in JSON: {error}") from None
-    if "\\u0000" in text:
+    if _MARK in text:
         text = _WRAPPED_NUMBER.sub(r"\1", text)
     try:
         return text.encode()
     except UnicodeEncodeError as error:
-        raise DataError(f"a string cannot be encoded as UTF-8: {error}") from None
+        raise DataError(f"a string cannot be encoded as UTF-8: {error.reason}") from None
 
 
-def read_json(data: bytes) -> Any:
+def read_json(data: bytes, parse_float: type[float] | None = None) -> Any:
     """Parse JSON.
 
     Raises:
@@ -275,7 +314,7 @@ def read_json(data: bytes) -> Any:
             recursively.
     """
     try:
-        found = json.loads(data)
+        found = json.loads(data, parse_float=parse_float)
     except (ValueError, RecursionError) as error:
         raise DataError(f"the bytes are not valid JSON: {error}") from None
     if len(data) > 2 * DEPTH_MAX and data.count(b"[") + data.count(b"{") > DEPTH_MAX and _is_too_deep(found):

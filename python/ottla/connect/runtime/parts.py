@@ -9,7 +9,7 @@ from typing import Any
 from ottla._common.topics import INTERNAL_TOPICS
 from ottla.connect.api import Connector
 from ottla.connect.connector_config import ConnectorKind, read_common
-from ottla.connect.pipeline import Converters, Transforms
+from ottla.connect.pipeline import Converters, Transforms, own_defaults
 from ottla.connect.plugins import find
 from ottla.connect.settings import InvalidConfig, read_config
 from ottla.connect.tasks import kind_of
@@ -59,7 +59,7 @@ def make_parts(texts: Mapping[str, str], worker: Mapping[str, str]) -> Parts:
         name=common["name"],
         kind=kind,
         connector=connector,
-        config=read_config(connector.config_type, texts),
+        config=read_config(connector.config_type, {**own_defaults(texts), **texts}),
         common=common,
         transforms=Transforms(texts, reserved),
         converters=Converters(texts, worker),

@@ -82,7 +82,7 @@ def original(letter: Any) -> DeadLetter:
 
 def source_record(letter: DeadLetter) -> SourceRecord:
     """Restore the source record of a dead letter, or raise `ConnectError`."""
-    converter = JsonConverter(JsonConfig())
+    converter = JsonConverter(JsonConfig(replace_null_with_default=False))
 
     def read(data: bytes | None) -> tuple[Any, Any]:
         if data is None:

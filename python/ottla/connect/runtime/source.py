@@ -16,7 +16,7 @@ import trio
 from ottla.client import Deliveries, Delivery, Producer
 from ottla.client.lowlevel import Event
 from ottla.connect.api import Json, SourceRecord, SourceTask, SourceValues
-from ottla.connect.pipeline import Converters, Produced, SourceBatch, StageError, Transforms
+from ottla.connect.pipeline import Converters, Produced, StageError, Transforms
 from ottla.connect.runtime.calls import Calls, Retries, is_overridden, stop_task
 from ottla.connect.runtime.task_topics import TopicCreation
 from ottla.connect.runtime.tolerance import Tolerance, ToleranceExceeded
@@ -93,13 +93,16 @@ class _Sent:
 
 def last_offsets(records: Sequence[SourceRecord]) -> Offsets:
     """Return the last offset of each source partition in these records."""
-    if isinstance(records, SourceBatch):
-        return [(records.source_partition, records.source_offset)] if records else []
+    last = records[-1:] if isinstance(records, SourceValues) else records
+    if last and (offset := last[-1].source_offset) is not None:
+        partition = last[-1].source_partition  # most tasks have one partition object for all records
+        if not [record for record in last if record.source_partition is not partition]:
+            return [(partition, offset)]
     seen: set[int] = set()
     newest: dict[str, tuple[Json, Json]] = {}
-    for record in records[-1:] if isinstance(records, SourceValues) else reversed(records):
+    for record in reversed(last):
         if record.source_offset is not None and id(record.source_partition) not in seen:
-            seen.add(id(record.source_partition))  # most tasks have one partition object for all records
+            seen.add(id(record.source_partition))
             newest.setdefault(partition_key(record.source_partition), (record.source_partition, record.source_offset))
     return list(newest.values())
 
@@ -229,9 +232,6 @@ class SourceRunner:
         Dropped records do not advance offsets, as in Kafka.
         """
         produced, kept, now_ms = list[Produced](), list[SourceRecord](), time.time_ns() // 1_000_000
-        whole = isinstance(records, SourceBatch) and not self._transforms and records.to_kafka(self._converters, now_ms)
-        if whole:
-            return whole, records, None
         make = self._process if self._transforms else self._converters.to_kafka
         for record in records:
             try:
@@ -271,7 +271,7 @@ class SourceRunner:
             if values and max(map(len, filter(None, values)), default=0) <= self._accepted_bytes[records.topic]:
                 await self._topics.prepare(topics := {records.topic})
                 return _Sent(records, records, topics, await self._producer.send_many(values, topic=records.topic))
-        polled = records if isinstance(records, SourceBatch) else list(records)
+        polled = list(records)
         produced, kept, failure = await self._convert(polled)
         await self._topics.prepare(topics := {record[0] for record in produced})
         deliveries: Deliveries | list[Delivery]

@@ -139,7 +139,7 @@ def written(record: SourceRecord) -> tuple[bytes | None, bytes | None, list[tupl
     from ottla.connect.convert.json import JsonConfig, JsonConverter
     from ottla.connect.convert.text import header_text
 
-    converter = JsonConverter(JsonConfig())
+    converter = JsonConverter(JsonConfig(replace_null_with_default=False))
 
     def as_json(schema: Any, value: Any) -> bytes | None:
         try:

@@ -47,9 +47,12 @@ class PartTransform(Transform[C]):
     def apply(self, record: R) -> R | None:
         schema, value = (record.key_schema, record.key) if self.is_key else (record.value_schema, record.value)
         schema, value = self.change(schema, value, record)
+        made = record.derive()
         if self.is_key:
-            return record.derive(key_schema=schema, key=value)
-        return record.derive(value_schema=schema, value=value)
+            made.key_schema, made.key = schema, value
+        else:
+            made.value_schema, made.value = schema, value
+        return made
 
     def change(self, schema: Schema | None, value: Any, record: ConnectRecord) -> tuple[Schema | None, Any]:
         raise NotImplementedError
@@ -77,7 +80,13 @@ def field_value(schema: Schema, value: Any, name: str, *, replace_null: bool = T
 
 def copied(schema: Schema, value: dict[str, Any], *, replace_null: bool = True) -> dict[str, Any]:
     """Copy all fields of a struct, as Kafka's transforms do."""
-    return {name: field_value(schema, value, name, replace_null=replace_null) for name in schema.field_schemas}
+    fields = schema.field_schemas
+    found = value.copy() if [*value] == [*fields] else {name: value.get(name) for name in fields}
+    if replace_null:
+        for name, default in schema.field_defaults.items():
+            if found[name] is None:
+                found[name] = default
+    return found
 
 
 def need_struct(schema: Schema, value: Any, what: str) -> dict[str, Any]:

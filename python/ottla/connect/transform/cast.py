@@ -151,6 +151,9 @@ class _Cast(PartTransform[CastConfig]):
         self._schemas = PerSchema(self._changed)
 
     def _changed(self, schema: Schema) -> Schema:
+        if None in self._types:
+            return self._target(schema, self._types[None])
+
         def field(old: Field) -> Field:
             return Field(old.name, self._target(old.schema, self._types[old.name])) if old.name in self._types else old
 
@@ -166,7 +169,7 @@ class _Cast(PartTransform[CastConfig]):
                 raise DataError(f"Cast cannot convert a whole {schema.type} to {kind}")
             if isinstance(value, dict | list):
                 raise DataError(f"Cast cannot convert {type(value).__name__} to {kind}")
-            return (None if schema is None else self._target(schema, kind)), cast(value, kind)
+            return schema and self._schemas(schema), cast(value, kind)
         if value is None:
             return schema, value
         if schema is None:

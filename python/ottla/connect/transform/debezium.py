@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, replace
 from typing import Annotated, Any, ClassVar, Final
 
-from ottla.connect.api import ConnectRecord, Header, Setting
+from ottla.connect.api import Header, Setting
 from ottla.connect.schema import STRING, Field, PerSchema, Schema, optional
 from ottla.connect.transform import KeepNulls, R, Transform, copied
 
@@ -38,16 +38,16 @@ _PARTS: Final = {
 }
 
 
-def _found(wanted: str, schema: Schema | None, envelope: dict[str, Any]) -> tuple[str, Schema, Any]:
-    """Look up `field` or `field:name` in the envelope or its source. Return the name, schema and value."""
+def _place(wanted: str, prefix: str) -> tuple[str, str, str]:
+    """Parse `field` or `field:name`. Return the new name, the part of the envelope (if any), and the name in it."""
     name, _, shown = wanted.partition(":")
     part, _, rest = name.rpartition(".")
-    if not part:
-        part, rest = _PARTS.get(name, "source"), name
-    inside = schema if schema is None or not part else schema.field_schemas.get(part)
-    value = (envelope.get(part) or {}) if part else envelope
-    found = None if inside is None else inside.field_schemas.get(rest)
-    return shown or name.replace(".", "_"), optional(found or STRING), value.get(rest)
+    return prefix + (shown or name.replace(".", "_")), part or _PARTS.get(name, "source"), rest
+
+
+def _schema_at(envelope: Schema | None, part: str, name: str) -> Schema:
+    inside = envelope if envelope is None or not part else envelope.field_schemas.get(part)
+    return optional((inside and inside.field_schemas.get(name)) or STRING)
 
 
 class ExtractNewRecordState(Transform[ExtractNewRecordStateConfig]):
@@ -58,42 +58,48 @@ class ExtractNewRecordState(Transform[ExtractNewRecordStateConfig]):
     def __init__(self, config: ExtractNewRecordStateConfig) -> None:
         super().__init__(config)
         self._rewrites = config.delete_tombstone_handling_mode.startswith("rewrite")
+        self._fields = [_place(name, config.add_fields_prefix) for name in config.add_fields]
+        self._headers = [_place(name, config.add_headers_prefix) for name in config.add_headers]
         self._schemas = PerSchema(lambda envelope: PerSchema(lambda row: self._schema(envelope, row)))
+        self._header_schemas = PerSchema(lambda envelope: [_schema_at(envelope, *place) for _, *place in self._headers])
+        self._last: tuple[Schema | None, Schema | None, Schema | None] = None, None, None
+        """The schemas of the last envelope, of its row and of the result."""
 
     def _schema(self, envelope: Schema, row: Schema) -> Schema:
-        added = [_found(name, envelope, {}) for name in self.config.add_fields]
         fields = [Field("__deleted", optional(STRING))] * self._rewrites
-        fields += [Field(self.config.add_fields_prefix + name, schema) for name, schema, _ in added]
+        fields += [Field(name, _schema_at(envelope, *place)) for name, *place in self._fields]
         return replace(row, optional=False, fields=(*row.fields, *fields))
 
     def apply(self, record: R) -> R | None:
         envelope = record.value
         if envelope is None:
             return record if self.config.delete_tombstone_handling_mode == "rewrite-with-tombstone" else None
-        if not isinstance(envelope, dict) or not {"op", "after"} <= envelope.keys():
+        if not isinstance(envelope, dict) or "op" not in envelope or "after" not in envelope:
             return record
-        if envelope["op"] == "t":
+        if (operation := envelope["op"]) == "t":
             return None
-        row = envelope["before" if envelope["op"] == "d" else "after"] or {}
+        row = envelope["before" if operation == "d" else "after"] or {}
         return self.extracted(record, row, record.value_schema and record.value_schema.field_schemas["after"])
 
     def extracted(self, record: R, row: dict[str, Any], row_schema: Schema | None) -> R | None:
         """Return the record for a change event, given its new row or the old row of a deletion."""
         config, envelope, schema = self.config, record.value, record.value_schema
-        is_deleted, headers = envelope["op"] == "d", record.headers + self._headers(record, envelope)
-        topic = str(row.get(config.route_by_field) or record.topic) if config.route_by_field else record.topic
+        made, is_deleted = record.derive(), envelope["op"] == "d"
+        if self._headers:
+            schemas = self._header_schemas(schema or STRING)
+            for (name, part, inner), found in zip(self._headers, schemas, strict=True):
+                made.headers += (Header(name, ((envelope.get(part) or {}) if part else envelope).get(inner), found),)
+        if config.route_by_field:
+            made.topic = str(row.get(config.route_by_field) or record.topic)
         if is_deleted and not self._rewrites:
-            is_dropped = config.delete_tombstone_handling_mode == "drop"
-            return None if is_dropped else record.derive(topic=topic, value=None, value_schema=None, headers=headers)
+            made.value = made.value_schema = None
+            return None if config.delete_tombstone_handling_mode == "drop" else made
         row = copied(row_schema, row, replace_null=config.replace_null_with_default) if row_schema else dict(row)
         if self._rewrites:
-            row["__deleted"] = str(is_deleted).lower()
-        for name in config.add_fields:
-            shown, _, value = _found(name, schema, envelope)
-            row[config.add_fields_prefix + shown] = value
-        schema = self._schemas(schema)(row_schema) if schema and row_schema else None
-        return record.derive(topic=topic, value=row, value_schema=schema, headers=headers)
-
-    def _headers(self, record: ConnectRecord, envelope: dict[str, Any]) -> tuple[Header, ...]:
-        found = (_found(name, record.value_schema, envelope) for name in self.config.add_headers)
-        return tuple(Header(self.config.add_headers_prefix + name, value, schema) for name, schema, value in found)
+            row["__deleted"] = "true" if is_deleted else "false"
+        for name, part, inner in self._fields:
+            row[name] = ((envelope.get(part) or {}) if part else envelope).get(inner)
+        if (last := self._last)[0] is not schema or last[1] is not row_schema:
+            last = self._last = schema, row_schema, schema and row_schema and self._schemas(schema)(row_schema)
+        made.value, made.value_schema = row, last[2]
+        return made

@@ -8,11 +8,11 @@ from typing import Annotated, Any
 
 from ottla.connect.api import ConnectRecord, DataError, Setting
 from ottla.connect.schema import Field, PerSchema, Schema, SchemaType
-from ottla.connect.transform import PartTransform, field_value, need_map, need_struct
+from ottla.connect.transform import KeepNulls, PartTransform, need_map, need_struct
 
 
 @dataclass(frozen=True, kw_only=True)
-class FlattenConfig:
+class FlattenConfig(KeepNulls):
     delimiter: Annotated[str, Setting("The separator between nested field names.", importance="MEDIUM")] = "."
 
 
@@ -36,13 +36,17 @@ class _Flatten(PartTransform[FlattenConfig]):
             else:
                 yield Field(name, replace(inner, optional=is_optional or inner.optional, default=own))
 
-    def _with_schema(self, schema: Schema, value: dict[str, Any] | None, prefix: str) -> Iterator[tuple[str, Any]]:
+    def _leaves(self, schema: Schema, value: dict[str, Any] | None, found: list[Any]) -> list[Any]:
+        """Append the values of the fields that `_fields` yields."""
         for field in schema.fields:
-            name, found = prefix + field.name, None if value is None else field_value(schema, value, field.name)
+            part = None if value is None else value.get(field.name)
+            if part is None and value is not None and self.config.replace_null_with_default:
+                part = field.schema.default
             if field.schema.type is SchemaType.STRUCT:
-                yield from self._with_schema(field.schema, found, name + self.config.delimiter)
+                self._leaves(field.schema, part, found)
             else:
-                yield name, found
+                found.append(part)
+        return found
 
     def _without_schema(self, value: dict[str, Any], prefix: str) -> Iterator[tuple[str, Any]]:
         for name, found in value.items():
@@ -57,7 +61,10 @@ class _Flatten(PartTransform[FlattenConfig]):
         if schema is None:
             return None, dict(self._without_schema(need_map(value, "Flatten"), ""))
         need_struct(schema, value, "Flatten")
-        return self._schemas(schema), dict(self._with_schema(schema, value, ""))
+        made = self._schemas(schema)
+        return made, {
+            field.name: part for field, part in zip(made.fields, self._leaves(schema, value, []), strict=True)
+        }
 
 
 class FlattenKey(_Flatten):

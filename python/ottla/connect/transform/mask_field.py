@@ -71,9 +71,11 @@ class _MaskField(PartTransform[MaskFieldConfig]):
         keep = self.config.replace_null_with_default
         found = copied(schema, value, replace_null=keep)
         for name in self.config.fields:
-            if found.get(name) is not None and schema.field_schemas[name].type is SchemaType.STRUCT:
-                raise DataError(f"MaskField: {name!r} is a struct, which cannot be masked")
-        return schema, {n: self._masked(v) if n in self.config.fields else v for n, v in found.items()}
+            if found.get(name) is not None:
+                if schema.field_schemas[name].type is SchemaType.STRUCT:
+                    raise DataError(f"MaskField: {name!r} is a struct, which cannot be masked")
+                found[name] = self._masked(found[name])
+        return schema, found
 
 
 class MaskFieldKey(_MaskField):

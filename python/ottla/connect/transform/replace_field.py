@@ -7,7 +7,7 @@ from typing import Annotated, Any
 
 from ottla.connect.api import ConnectRecord, Setting
 from ottla.connect.schema import Field, PerSchema, Schema
-from ottla.connect.transform import KeepNulls, PartTransform, field_value, need_map, need_struct
+from ottla.connect.transform import KeepNulls, PartTransform, copied, need_map, need_struct
 
 
 def _check_renames(pairs: tuple[str, ...]) -> str | None:
@@ -33,6 +33,7 @@ class _ReplaceField(PartTransform[ReplaceFieldConfig]):
                 fields=tuple(Field(self._name(f.name), f.schema) for f in schema.fields if self._stays(f.name)),
             )
         )
+        self._moves = PerSchema(lambda s: [(self._name(name), name) for name in s.field_schemas if self._stays(name)])
 
     def _stays(self, name: str) -> bool:
         return name not in self.config.exclude and (not self.config.include or name in self.config.include)
@@ -46,10 +47,10 @@ class _ReplaceField(PartTransform[ReplaceFieldConfig]):
         if schema is None:
             found = need_map(value, "ReplaceField")
             return None, {self._name(name): v for name, v in found.items() if self._stays(name)}
-        need_struct(schema, value, "ReplaceField")
-        keep = self.config.replace_null_with_default
-        fields = [f.name for f in schema.fields if self._stays(f.name)]
-        return self._schemas(schema), {self._name(n): field_value(schema, value, n, replace_null=keep) for n in fields}
+        found = copied(
+            schema, need_struct(schema, value, "ReplaceField"), replace_null=self.config.replace_null_with_default
+        )
+        return self._schemas(schema), {new: found[old] for new, old in self._moves(schema)}
 
 
 class ReplaceFieldKey(_ReplaceField):

@@ -70,6 +70,8 @@ class _TimestampConverter(PartTransform[TimestampConverterConfig]):
         }[config.target_type]
 
     def _changed(self, schema: Schema) -> Schema:
+        if not self.config.field:
+            return self._target(schema)
         fields = (Field(f.name, self._target(f.schema)) if f.name == self.config.field else f for f in schema.fields)
         return replace(schema, fields=tuple(fields))
 
@@ -101,7 +103,7 @@ class _TimestampConverter(PartTransform[TimestampConverterConfig]):
         if not name:
             if schema is not None and schema.type not in (SchemaType.STRING, SchemaType.INT64, SchemaType.INT32):
                 raise DataError(f"TimestampConverter: {schema.type} is not a time")
-            return (None if schema is None else self._target(schema)), self._convert(value)
+            return schema and self._schemas(schema), self._convert(value)
         if value is None:
             return schema, None
         if schema is None:
@@ -109,7 +111,9 @@ class _TimestampConverter(PartTransform[TimestampConverterConfig]):
         need_struct(schema, value, "TimestampConverter")
         keep = self.config.replace_null_with_default
         found = copied(schema, value, replace_null=keep)
-        return self._schemas(schema), {n: self._convert(v) if n == name else v for n, v in found.items()}
+        if name in found:
+            found[name] = self._convert(found[name])
+        return self._schemas(schema), found
 
 
 class TimestampConverterKey(_TimestampConverter):

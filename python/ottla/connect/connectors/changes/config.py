@@ -184,10 +184,22 @@ class TablesConfig(ChangesConfig):
             choices=("adaptive", "adaptive_time_microseconds", "connect", "isostring", "microseconds", "nanoseconds"),
         ),
     ] = "adaptive"
+    schema_constraints: Annotated[
+        bool,
+        Setting(
+            "Put the columns' NOT NULL and defaults into the schemas, as Debezium does. Otherwise only key columns are "
+            "required, so that a new column is a compatible change. False by default under Ottla's connector names."
+        ),
+    ] = True
 
     @property
     def modes(self) -> Modes:
         return Modes(self.decimal_handling_mode, self.time_precision_mode)
+
+    @property
+    def streaming_mark(self) -> str | None:
+        """`source.snapshot` of a streamed change. Debezium leaves it to the converter to fill in the default."""
+        return None if self.schema_constraints else "false"
 
     def wants(self, table: TableId) -> bool:
         return is_listed(str(table), self.table_include_list, self.table_exclude_list)
@@ -247,4 +259,5 @@ class LogConfig(SignalsConfig, TablesConfig):
             hidden=hidden,
             name=self.topic(*table),
             has_avro_names=self.schema_name_adjustment_mode == "avro",
+            has_constraints=self.schema_constraints,
         )

@@ -6,11 +6,9 @@ import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import cached_property
-from operator import itemgetter
 from typing import Any, Final, Generic, Literal, NamedTuple, Protocol, TypeVar
 
-import msgspec
-
+from ottla._native import RowConverter
 from ottla.connect.api import INT64, STRING, Header, Json, Schema, SourceRecord, optional, struct
 
 Row = Mapping[str, Any]
@@ -18,15 +16,10 @@ Row = Mapping[str, Any]
 Operation = Literal["r", "c", "u", "d", "t"]
 """Read by the snapshot, created, updated, deleted, truncated."""
 Converter = Callable[[Any], Any]
-Shortcut = tuple[type, Converter]
-"""A type of driver values, and a function that does the work of a column's `convert` and of `JsonConverter` for them.
+Shortcut = tuple[type, Sequence[Converter]]
+"""A type of driver values, and built-in functions that do the work of a column's `convert` for them, one after another.
 
-It returns what `msgspec.json` writes as the converter would with decimals in base64, or raises an exception.
-"""
-Advance = Callable[[Any, int], Any]
-"""Returns a row's `source`, from what a run of rows shares and from the row's own position.
-
-The result is a new dictionary, or a new `msgspec.Struct`, which is faster to build and to write.
+They save the frames of Python functions. `convert` gets the values for which one raises an exception.
 """
 
 UNAVAILABLE: Final = "__debezium_unavailable_value"
@@ -66,11 +59,6 @@ def source_of(connector: str, prefix: str, db: str, ts_ms: int, *, snapshot: boo
     """Return a value of `source_schema`. `ts_ms` is the time of the change in the database."""
     shared = {"version": VERSION, "connector": connector, "name": prefix, "ts_ms": ts_ms}
     return {**shared, "snapshot": "true" if snapshot else None, "db": db, "sequence": None, **times(ts_ms), **own}
-
-
-def as_dict(source: Any) -> Json:
-    """Return the result of `Advance` as a dictionary."""
-    return source if type(source) is dict else msgspec.structs.asdict(source)
 
 
 def times(ts_ms: int) -> dict[str, int]:
@@ -139,6 +127,8 @@ class Table(Generic[C]):
     name: str = ""
     """The topic's name, if it is not PREFIX.DATABASE.TABLE."""
     has_avro_names: bool = False
+    has_constraints: bool = True
+    """Whether the schemas have the columns' defaults, and the NOT NULL of the columns outside the keys."""
 
     @cached_property
     def topic(self) -> str:
@@ -161,55 +151,94 @@ class Table(Generic[C]):
     def key_schema(self) -> Schema | None:
         if not self.key:
             return None
-        return struct({name: self.by_name[name].schema for name in self.key}, name=self.namespace + ".Key")
+        return struct({name: self._schema_of(name) for name in self.key}, name=self.namespace + ".Key")
 
     @cached_property
     def value_schema(self) -> Schema:
-        fields = {column.name: column.schema for column in self.columns if column.name not in self.hidden}
+        fields = {name: self._schema_of(name) for name in self.by_name if name not in self.hidden}
         row = struct(fields, name=self.namespace + ".Value")
         return envelope_schema(self.namespace, optional(row), self.source)
 
-    @cached_property
-    def converters(self) -> list[tuple[str, Converter]]:
-        return [(column.name, column.convert) for column in self.columns if column.convert is not None]
+    def _schema_of(self, name: str) -> Schema:
+        schema = self.by_name[name].schema
+        if self.has_constraints:
+            return schema
+        return replace(schema, default=None, optional=schema.optional or name not in (*self.key, *self.identity))
 
     @cached_property
-    def serializers(self) -> dict[Any, Any]:
-        """The functions that `ChangeBatch` has compiled for this table, by converters."""
-        return {}
+    def named(self) -> Callable[[Iterable[Any]], dict[str, Any]]:
+        """The function from the values of all `columns` to a `Row`."""
+        return RowConverter([(name, None, None) for name in self.by_name]).convert
 
     @cached_property
-    def key_values(self) -> Callable[[Sequence[Any]], Any]:
-        """The function from the values of all `columns` to those of the key, for comparisons."""
-        return itemgetter(*map(list(self.by_name).index, self.key)) if self.key else lambda _: None
+    def converted(self) -> Callable[[Iterable[Any]], dict[str, Any]]:
+        """The function from the values of all `columns` to a row of their schemas."""
+        return RowConverter([(column.name, column.convert, column.shortcut) for column in self.columns]).convert
 
-    def row(self, values: Iterable[Any] | None) -> Any:
-        """Name the values of all `columns`. None stays None."""
-        return None if values is None else dict(zip(self.by_name, values))  # noqa: B905  the keyword is slow
+    def row(self, values: Iterable[Any] | None) -> Row | None:
+        return None if values is None else self.named(values)
 
     def identity_of(self, row: Row) -> tuple[Any, ...]:
         """Return the unconverted values of the primary key."""
         return tuple([row[name] for name in self.identity])
 
-    def convert(self, row: Row | None) -> dict[str, Any] | None:
-        """Convert a row to its schema. Unknown columns are dropped, and missing ones are null."""
-        if row is None:
-            return None
-        made = {name: row.get(name) for name in self.by_name}
-        for name, convert in self.converters:
-            made[name] = convert(made[name])
-        return made
-
-    def key_of(self, row: Row | None) -> dict[str, Any] | None:
+    def key_of(self, row: Row) -> dict[str, Any] | None:
         """Return the record key of a converted row."""
-        key = self.key
-        if not key or row is None:
-            return None
-        return {key[0]: row[key[0]]} if len(key) == 1 else {name: row[name] for name in key}
+        return {name: row[name] for name in self.key} or None
 
-    def shown(self, row: Row | None) -> Row | None:
-        """Return a converted row without its `hidden` columns."""
-        return {k: v for k, v in row.items() if k not in self.hidden} if self.hidden and row is not None else row
+    @cached_property
+    def record(self) -> Callable[[Operation, Row | None, Row | None, Json, int], SourceRecord]:
+        """The function from an operation, the converted rows, `source` and the time in ms to a record.
+
+        Every row passes through it, so it binds what it needs once. The caller sets the record's offset.
+        """
+        topic, partition, key_schema, value_schema = self.topic, self.partition, self.key_schema, self.value_schema
+        only, key_of, hidden = self.key[0] if len(self.key) == 1 else None, self.key_of, self.hidden
+        blank = dict.fromkeys(value_schema.field_schemas)
+
+        def shown(row: Row | None) -> Row | None:
+            return row and {name: value for name, value in row.items() if name not in hidden}
+
+        def record(operation: Operation, before: Row | None, after: Row | None, source: Json, ms: int) -> SourceRecord:
+            made = _new(SourceRecord)  # calling the constructor with keywords would double the time of this function
+            if (row := after or before) is None:
+                made.key = made.key_schema = None
+            else:
+                made.key, made.key_schema = {only: row[only]} if only else key_of(row), key_schema
+            if hidden:
+                before, after = shown(before), shown(after)
+            if blank["ts_ms"] != ms:
+                blank.update(times(ms))
+            made.value = value = blank.copy()
+            value["before"], value["after"] = before, after
+            value["source"], value["op"] = source, operation
+            made.topic, made.value_schema, made.source_partition = topic, value_schema, partition
+            made.partition = made.timestamp_ms = made.source_offset = None
+            made.headers = ()
+            return made
+
+        return record
+
+    def records(
+        self, operation: Operation, old: Any, new: Any, source: Json, ms: int, *, tombstones: bool
+    ) -> list[SourceRecord]:
+        """Return the record for a change, followed by a tombstone for a deletion.
+
+        `old` and `new` are the values of all `columns`, or None. A key change becomes a deletion and a creation, marked
+        with Debezium's headers.
+        """
+        before, after = None if old is None else self.converted(old), None if new is None else self.converted(new)
+        made, last = self.record(operation, before, after, source, ms), []
+        if before is not None and after is not None and (old_key := self.key_of(before)) != made.key:
+            last = [self.record("c", None, after, source, ms)]
+            last[0].headers, made = (
+                (Header(OLD_KEY, old_key, self.key_schema),),
+                self.record("d", before, None, source, ms),
+            )
+            made.headers = (Header(NEW_KEY, last[0].key, self.key_schema),)
+        if tombstones and (last or operation == "d"):
+            return [made, made.derive(value=None, value_schema=None), *last]
+        return [made, *last]
 
 
 @dataclass(frozen=True)
@@ -223,66 +252,16 @@ class Change:
     source: Json
 
 
-def records_of(change: Change, *, now_ms: int, offset: Json, tombstones: bool) -> list[SourceRecord]:
-    """Return the record for a change, followed by a tombstone for a deletion.
-
-    A key change becomes a deletion and a creation, marked with Debezium's headers.
-    """
-    table, blank = change.table, blank_envelope(now_ms) | {"source": change.source}
-
-    def record(operation: Operation | None, key: Any, before: Any, after: Any, *headers: Header) -> SourceRecord:
-        value = blank | {"before": table.shown(before), "after": table.shown(after), "op": operation}
-        return SourceRecord(
-            topic=table.topic,
-            key=key,
-            key_schema=None if key is None else table.key_schema,
-            value=value if operation else None,
-            value_schema=table.value_schema if operation else None,
-            headers=headers,
-            source_partition=table.partition,
-            source_offset=offset,
-        )
-
-    def deletion(*headers: Header) -> list[SourceRecord]:
-        deleted = record("d", old_key, before, None, *headers)
-        return [deleted, record(None, old_key, None, None, *headers)] if tombstones else [deleted]
-
-    before, after = table.convert(change.before), table.convert(change.after)
-    old_key, new_key = table.key_of(before), table.key_of(after)
-    if before is not None and after is not None and old_key != new_key:
-        created = record("c", new_key, None, after, Header(OLD_KEY, old_key, table.key_schema))
-        return [*deletion(Header(NEW_KEY, new_key, table.key_schema)), created]
-    return deletion() if change.operation == "d" else [record(change.operation, new_key, before, after)]
-
-
-def blank_envelope(now_ms: int) -> dict[str, Any]:
-    """Return an envelope with only its times. Copying it is faster than building one for each record."""
-    return {"before": None, "after": None, "source": None, "transaction": None, "op": "r", **times(now_ms)}
-
-
-def row_record(table: Table[Any], value: dict[str, Any], offset: Json) -> SourceRecord:
-    """Return the record for an envelope whose `after` has exactly the table's columns, and convert that in place."""
-    after, key = value["after"], table.key
-    for name, convert in table.converters:
-        after[name] = convert(after[name])
-    made = _new(SourceRecord)  # calling the constructor with keywords would double the time of this function
-    made.key = {key[0]: after[key[0]]} if len(key) == 1 else table.key_of(after)
-    if table.hidden:
-        value["after"] = table.shown(after)
-    made.topic, made.key_schema, made.value_schema = table.topic, table.key_schema, table.value_schema
-    made.value, made.source_partition, made.source_offset = value, table.partition, offset
-    made.partition, made.timestamp_ms, made.headers = None, None, ()
-    return made
+def with_offset(records: list[SourceRecord], offset: Json) -> list[SourceRecord]:
+    for record in records:
+        record.source_offset = offset
+    return records
 
 
 def snapshot_records(table: Table[Any], rows: Iterable[Row], source: Json, offset: Json) -> list[SourceRecord]:
     """Return records for rows with exactly the table's columns. They share `offset`, so one poll must return all."""
-    blank, records = blank_envelope(source["ts_ms"]) | {"source": source}, []
-    for row in rows:
-        value = blank.copy()
-        value["after"] = {**row}
-        records.append(row_record(table, value, offset))
-    return records
+    record, converted, ms = table.record, table.converted, source["ts_ms"]
+    return with_offset([record("r", None, converted(row.values()), source, ms) for row in rows], offset)
 
 
 def mark(record: SourceRecord, snapshot: str) -> None:

@@ -8,18 +8,16 @@ from collections.abc import Iterator, Sequence
 from typing import Any, Final, Protocol, TypeVar
 
 from ottla.connect.api import ConnectError, Json, SourceContext, SourceRecord
-from ottla.connect.connectors.changes.batch import ChangeBatch, Entries
 from ottla.connect.connectors.changes.chunks import Chunk, Scan, Snapshot
 from ottla.connect.connectors.changes.config import LogConfig
 from ottla.connect.connectors.changes.envelope import (
-    Change,
     Operation,
     Row,
     Table,
     TableId,
-    as_dict,
     mark,
     snapshot_records,
+    with_offset,
 )
 from ottla.connect.connectors.changes.signals import lists_offset, on_signal, queue_added
 from ottla.connect.connectors.changes.task import WAIT_S, Batches, TablesTask, now_ms
@@ -80,10 +78,9 @@ class LogTask(TablesTask[L]):
         self._first_table: TableId | None = None
         signals = config.signal_data_collection
         self._signals = TableId(*signals.partition(".")[::2]) if signals else None
-        special = {*config.skipped_operations, *["u"] * config.skip_messages_without_change}
-        self._plain_operations = set() if self.transactions else {"c", "u", "d"} - special
+        self._has_plain_inserts = not self.transactions and "c" not in config.skipped_operations
 
-    def read_log(self, records: Entries) -> bool:
+    def read_log(self, records: list[SourceRecord]) -> bool:
         """Append the records of the next changes, up to `max.batch.size`. Return False if the log is idle."""
         raise NotImplementedError
 
@@ -97,10 +94,6 @@ class LogTask(TablesTask[L]):
 
     def source(self, table: TableId, ts_ms: int) -> dict[str, Any]:
         """Return `source` for the current position."""
-        raise NotImplementedError
-
-    def advanced(self, shared: Any, position: int) -> Any:
-        """Implement `Advance`."""
         raise NotImplementedError
 
     def transaction_id(self) -> str:
@@ -137,7 +130,7 @@ class LogTask(TablesTask[L]):
         while self.follows or self.chunks.scans:
             if scan := self.chunks.next_scan():
                 yield from self._read_chunk(scan)
-            records: Entries = []
+            records: list[SourceRecord] = []
             try:
                 self._fill(records)
             except ConnectError:
@@ -146,7 +139,7 @@ class LogTask(TablesTask[L]):
                 raise
             yield self._finished(records)
 
-    def _fill(self, records: Entries) -> None:
+    def _fill(self, records: list[SourceRecord]) -> None:
         until, is_busy = time.monotonic() + WAIT_S, True  # a deadline is needed, because a busy log is never idle
         while len(records) < self.config.max_batch_size:
             if self.chunks.pending is not None:
@@ -163,11 +156,11 @@ class LogTask(TablesTask[L]):
                 is_busy = True
             is_busy &= self.chunks.next_scan() is None
 
-    def _finished(self, records: Entries) -> ChangeBatch:
+    def _finished(self, records: list[SourceRecord]) -> list[SourceRecord]:
         self.offset = {**self.log_offset(), **self.chunks.offset, **self._lists}
         if records:
             self._next_poll_s = time.monotonic() + _POLL_INTERVAL_S
-        return ChangeBatch(records, self.advanced, self.config.partition, self.offset)
+        return with_offset(records, self.offset)
 
     # Snapshots
 
@@ -210,35 +203,33 @@ class LogTask(TablesTask[L]):
 
     def _chunk_records(
         self, scan: Scan, table: Table[Any] | None, rows: Sequence[Row], is_first: bool, is_last: bool
-    ) -> Entries:
+    ) -> list[SourceRecord]:
         is_end = not self.chunks.scans or not self.chunks.scans[0].is_initial
         if scan.is_initial:
             self.rows_expected *= not is_end
             self.count_rows(len(rows))
         if table is None or not rows:
             return []
-        ms = now_ms()
-        source = self.source(table.id, ms) | {"snapshot": "true" if scan.is_initial else "incremental"}
-        ends = snapshot_records(table, [rows[0], *rows[1:][-1:]], source, self.offset)
+        source = self.source(table.id, now_ms()) | {"snapshot": "true" if scan.is_initial else "incremental"}
+        records = snapshot_records(table, rows, source, self.offset)
         if scan.is_initial:
-            mark_table(ends, is_first=is_first, is_last=is_last, is_first_table=table.id == self._first_table)
+            mark_table(records, is_first=is_first, is_last=is_last, is_first_table=table.id == self._first_table)
             if is_end:
-                mark(ends[-1], "last")
-        return [ends[0], *[(table, "r", None, row.values(), source, None, ms) for row in rows[1:-1]], *ends[1:]]
+                mark(records[-1], "last")
+        return records
 
     # Changes
 
     def emit(
         self,
-        records: Entries,
+        records: list[SourceRecord],
         table: Table[Any],
         operation: Operation,
         before: Any,
         after: Any,
-        source: Any,
-        position: int | None = None,
+        source: Json,
     ) -> None:
-        """Append the records for a change. `RowEntry` describes the arguments, but the key may change."""
+        """Append the records for a change. The rows are the values of the table's columns, or None."""
         config = self.config
         if self._signals and operation == "c" and table.id == self._signals and not self.is_replaying:
             try:
@@ -247,22 +238,14 @@ class LogTask(TablesTask[L]):
             except ConnectError:
                 records.clear()  # their offset would point after the signal
                 raise
-        if operation in self._plain_operations and (
-            before is None or after is None or table.key_values(before) == table.key_values(after)
-        ):
-            records.append((table, operation, before, after, source, position, self.now_ms))
-            if after is None and config.tombstones_on_delete:
-                records.append((table, None, before, None, source, position, self.now_ms))
-            return
         if operation == "u" and config.skip_messages_without_change and before == after:
             return
-        source = source if position is None else as_dict(self.advanced(source, position))
-        made = self.on_change(Change(table, operation, table.row(before), table.row(after), source))
+        made = self.records_of(table, operation, before, after, source, self.now_ms)
         records += self.transactions.numbered(made, table.id, self.transaction_id()) if self.transactions else made
 
     def has_plain_inserts(self, table: Table[Any]) -> bool:
-        """Return whether an insert only needs its `RowEntry`, instead of `note_change` and `emit`."""
-        return "c" in self._plain_operations and not self.chunks.scans and table.id != self._signals
+        """Return whether an insert only needs `Table.record`, instead of `note_change` and `emit`."""
+        return self._has_plain_inserts and not self.chunks.scans and table.id != self._signals
 
     def note_change(self, table: Table[Any], operation: Operation, *rows: Row | None) -> None:
         """Keep rows that changed in the log out of a running snapshot. Call this before `emit`."""

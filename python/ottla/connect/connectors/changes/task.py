@@ -22,13 +22,14 @@ from ottla.connect.api import (
 from ottla.connect.connectors.changes.config import ChangesConfig, TablesConfig
 from ottla.connect.connectors.changes.envelope import (
     Change,
+    Operation,
     Row,
     Table,
     TableId,
     mark,
     named,
-    records_of,
     snapshot_records,
+    with_offset,
 )
 
 log = logging.getLogger("ottla.connect.changes")
@@ -121,10 +122,8 @@ class ChangesTask(SourceTask[C]):
                     yield held
                 held = records or held
             self.offset = {name: value for name, value in self.offset.items() if name not in INITIAL_SNAPSHOT}
-            for record in held:
-                record.source_offset = self.offset
             if held:
-                mark(held[-1], "last")
+                mark(with_offset(list(held), self.offset)[-1], "last")
             self.rows_expected = 0
             self.count_rows(0)
             yield held
@@ -181,9 +180,17 @@ class TablesTask(ChangesTask[T]):
         return snapshot_records(table, rows, source, self.offset)
 
     def on_change(self, change: Change) -> list[SourceRecord]:
-        """Return the records for a change. `offset` must already point after it."""
-        if change.operation not in self.config.skipped_operations:
-            return records_of(change, now_ms=now_ms(), offset=self.offset, tombstones=self.config.tombstones_on_delete)
-        if change.operation == "t":
-            log.warning("%s was truncated; skipped.operations=none would write that to its topic", change.table.id)
+        """Return the records for a change whose rows may lack columns. `offset` must already point after it."""
+        table, rows = change.table, (change.before, change.after)
+        old, new = (None if row is None else map(row.get, table.by_name) for row in rows)
+        return with_offset(self.records_of(table, change.operation, old, new, change.source, now_ms()), self.offset)
+
+    def records_of(
+        self, table: Table[Any], operation: Operation, old: Any, new: Any, source: Json, ms: int
+    ) -> list[SourceRecord]:
+        """Return `Table.records`, unless the operation is skipped."""
+        if operation not in self.config.skipped_operations:
+            return table.records(operation, old, new, source, ms, tombstones=self.config.tombstones_on_delete)
+        if operation == "t":
+            log.warning("%s was truncated; skipped.operations=none would write that to its topic", table.id)
         return []

@@ -12,6 +12,8 @@ from hashlib import md5
 from typing import Any, Final
 from uuid import UUID
 
+from ottla._schemas.logical import LOGICAL
+from ottla._schemas.types import US
 from ottla.connect.api import (
     BYTES,
     DATE,
@@ -30,16 +32,22 @@ from ottla.connect.api import (
 )
 from ottla.connect.connectors.changes.envelope import Converter, named
 from ottla.connect.convert.logical import days_of, decimal_of, plain_form, scale_of, time_of, unscaled
-from ottla.connect.schema import DATE_NAME, DECIMAL_NAME, TIME_NAME, TIMESTAMP_NAME
+from ottla.connect.schema import DATE_NAME, DECIMAL_NAME, PRECISION, TIME_NAME, TIMESTAMP_NAME
 
 Type = tuple[Schema, Converter]
 
 EPOCH: Final = datetime(1970, 1, 1)
 MICROSECOND: Final = timedelta(microseconds=1)
 MILLISECOND: Final = timedelta(milliseconds=1)
-UNITS_US: Final[dict[str | None, int]] = {"io.debezium.time.Timestamp": 1000, "io.debezium.time.MicroTimestamp": 1}
-"""The unit of timestamps in microseconds, by the name of their schema."""
 _EXACT: Final = Context(prec=200_000)
+
+
+def epoch_steps(schema: Schema) -> list[Converter]:
+    """Return the steps of a `Shortcut` from a naive `datetime` to a number of this schema, if it is a timestamp."""
+    logical = LOGICAL.get(schema.name)
+    if logical is None or logical.kind != "local-timestamp" or logical.unit_ns < US:
+        return []
+    return [EPOCH.__rsub__, (logical.unit_ns // US * MICROSECOND).__rfloordiv__]
 
 
 def iso(value: datetime) -> str:
@@ -111,7 +119,7 @@ class Modes:
             return _VARIABLE_SCALE, _variable_scale
         parameters, unit = {"scale": str(scale)}, Decimal(1).scaleb(-scale)
         if precision is not None:
-            parameters["connect.decimal.precision"] = str(precision)
+            parameters[PRECISION] = str(precision)
         return replace(DECIMAL(scale), parameters=parameters), lambda value: _EXACT.quantize(Decimal(value), unit)
 
     def date_type(self) -> Type:

@@ -11,14 +11,14 @@ from __future__ import annotations
 import logging
 import re
 import struct
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Any, Final, NamedTuple
 from uuid import UUID
 
 import zstandard
 
-from ottla.connect.api import Json
-from ottla.connect.connectors.changes.batch import Entries
+from ottla.connect.api import Json, SourceRecord
+from ottla.connect.connectors.changes.envelope import TableId
 from ottla.connect.connectors.changes.reader import Reader
 from ottla.connect.connectors.mysql.database import position_of
 from ottla.connect.connectors.mysql.gtids import MariaDbGtids, MySqlGtids
@@ -73,14 +73,15 @@ class Shortcut:
     """Where the reader puts an event of one inserted row, instead of yielding it. That load has most events per row.
 
     Attributes:
-        layouts: The tables whose inserts need nothing but their `RowEntry`.
-        records: The list for the entries. The reader yields an event that would make it reach `limit`.
+        layouts: The tables whose inserts need nothing but `Table.record`.
+        records: The list for the records. The reader yields an event that would make it reach `limit`.
+        source: Returns `source` for the reader's current event.
     """
 
-    def __init__(self, limit: int) -> None:
+    def __init__(self, limit: int, source: Callable[[TableId], Json]) -> None:
         self.layouts: set[Layout] = set()
-        self.records: Entries = []
-        self.limit, self.now_ms = limit, 0
+        self.records: list[SourceRecord] = []
+        self.limit, self.source, self.now_ms = limit, source, 0
 
 
 def file_id_of(description: bytes) -> str:
@@ -164,11 +165,11 @@ class BinaryLog:
                     except UNDECODABLE:
                         last = 0
                     if last == stop - checksum_size:
-                        time_s, server_id = _ORIGIN(data, at + 5)
-                        table, time_us = layout.table, self._commit_time_us or time_s * 1_000_000
-                        source = table.id, time_us, server_id, self.gtid, self.thread, self.file, end - size
-                        shortcut.records.append((table, "c", None, row, source, 0, shortcut.now_ms))
-                        self._events, self.end = self._events + 1, end
+                        time_s, self.server_id = _ORIGIN(data, at + 5)
+                        table, self.time_us = layout.table, self._commit_time_us or time_s * 1_000_000
+                        self._events, self.start, self.end = self._events + 1, end - size, end
+                        source = shortcut.source(table.id)
+                        shortcut.records.append(table.record("c", None, table.converted(row), source, shortcut.now_ms))
                         continue
                 changes = layout and layout.changes(kind, data[at + 5 : stop], size - checksum_size)
                 self._events += 1

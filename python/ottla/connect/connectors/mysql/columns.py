@@ -38,14 +38,13 @@ from ottla.connect.connectors.changes.types import (
     JSON,
     MICROSECOND,
     POINT,
-    UNITS_US,
     ZONED,
     Modes,
     clock_text,
     enum_schema,
+    epoch_steps,
     zero,
 )
-from ottla.connect.connectors.mysql.numbers import Fixed, decimal_bytes, decimal_decoder, epoch_decoder, time_decoder
 from ottla.connect.convert.json_values import encoder
 
 SOURCE: Final = source_schema(
@@ -92,8 +91,6 @@ class Column:
     is_auto_increment: bool = False
     is_row_end: bool = False
     """Whether this is the end of the period in a system-versioned table of MariaDB."""
-    is_stored: bool = False
-    """Whether a DECIMAL or DATETIME arrives as the bytes in the log, so that `shortcut` can skip Python's types."""
 
     @property
     def unsigned(self) -> bool:
@@ -138,30 +135,12 @@ class Column:
         return zero(schema) if self.data_type in _DATES and not self.nullable else None
 
     @cached_property
-    def stored(self) -> Fixed | None:
-        """The size and the decoder of the column's values, if they arrive as bytes."""
-        if self.is_stored and self.data_type == "decimal":
-            return decimal_decoder(*(*self.arguments, 0)[:2])
-        is_datetime = self.is_stored and self.data_type == "datetime"
-        return time_decoder("datetime", (*self.arguments, 0)[0]) if is_datetime else None
-
-    @cached_property
     def shortcut(self) -> Shortcut | None:
-        if self.stored and self.data_type == "decimal" and self.modes.decimal == "precise":
-            return bytes, decimal_bytes(*(*self.arguments, 0)[:2])
-        if self.stored and (unit_us := UNITS_US.get(self.schema.name)):
-            return bytes, epoch_decoder((*self.arguments, 0)[0], unit_us)
-        return None
+        return (datetime, steps) if (steps := epoch_steps(self.schema)) else None
 
     @cached_property
     def convert(self) -> Converter | None:
         """The function from a driver value to a schema value. None if no conversion is needed."""
-        if self.stored is None:
-            return self._from_driver()
-        decode, convert = self.stored[1], self._from_driver() or (lambda value: value)
-        return lambda data: convert(None if data is None else decode(data))
-
-    def _from_driver(self) -> Converter | None:
         plain = self._described[1]
         if plain is None:
             return None

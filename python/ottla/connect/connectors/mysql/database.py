@@ -8,7 +8,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from datetime import datetime
 from functools import cached_property
-from itertools import repeat
+from itertools import islice
 from typing import Any, Final
 
 import pymysql
@@ -17,6 +17,7 @@ from pymysql.converters import conversions
 from pymysql.cursors import SSCursor
 
 from ottla._auth.tls import client_context
+from ottla._native import MySqlRows
 from ottla.connect.api import ConfigError, ConnectError
 from ottla.connect.connectors.changes.config import plain_names
 from ottla.connect.connectors.changes.envelope import Row, TableId
@@ -326,17 +327,19 @@ class Database:
         key = [table.by_name[name].key_value(text) for name, text in zip(table.identity, after or (), strict=False)]
         select = _select(table, condition, _after(table, [self._connection.escape(value) for value in key]))
         order = ", ".join(map(quote, table.identity))
-        return _named(list(table.by_name), self.query(f"{select} ORDER BY {order} LIMIT {limit}"))
+        try:
+            return list(map(table.named, _rows(self._connection, f"{select} ORDER BY {order} LIMIT {limit}")))
+        except pymysql.MySQLError as error:
+            raise explain(self._config, error) from error
 
     def read_all(self, table: Table, condition: str | None) -> Iterator[list[Row]]:
         """Stream all rows of a table from one consistent query."""
         session = "SET SESSION time_zone='+00:00', SESSION sql_mode='', SESSION net_write_timeout=600"
         try:
             with pymysql.connect(**connection_settings(self._config), init_command=session) as connection:
-                cursor = connection.cursor(SSCursor)
-                cursor.execute(_select(table, condition))
-                while rows := cursor.fetchmany(self._config.max_batch_size):
-                    yield _named(list(table.by_name), rows)
+                found = map(table.named, _rows(connection, _select(table, condition)))
+                while rows := list(islice(found, self._config.max_batch_size)):
+                    yield rows
         except pymysql.MySQLError as error:
             raise explain(self._config, error) from error
 
@@ -349,8 +352,25 @@ class Database:
         return sum(count or 0 for database, name, count in rows if TableId(database, name) in wanted)
 
 
-def _named(names: list[str], rows: Sequence[tuple[Any, ...]]) -> list[Row]:
-    return list(map(dict, map(zip, repeat(names), rows)))
+def _rows(connection: Any, sql: str) -> Iterator[tuple[Any, ...]]:
+    """Yield the rows of a query, as PyMySQL would. It takes ten times as long, so it only reads between its buffers."""
+    cursor = connection.cursor(SSCursor)
+    cursor.execute(sql)
+    kinds = [
+        (0, "integer-text" if convert is int else "text" if encoding else "bytes", convert)
+        for encoding, convert in connection._result.converters
+    ]
+    decode, file = MySqlRows(kinds).result_rows, connection._rfile
+    while (row := cursor.fetchone()) is not None:
+        yield row
+        try:
+            rows, size = decode(file.peek())
+        except OSError as error:
+            connection._force_close()
+            raise pymysql.OperationalError(2013, f"Lost connection to MySQL server during query ({error})") from error
+        file.read(size)
+        connection._next_seq_id = (connection._next_seq_id + len(rows)) % 256
+        yield from rows
 
 
 def _text(value: Any) -> str:

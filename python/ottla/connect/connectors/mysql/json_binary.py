@@ -9,6 +9,7 @@ from base64 import b64encode
 from json.encoder import encode_basestring
 from typing import Any, Final
 
+from ottla._native import MySqlRows
 from ottla.connect.connectors.changes.reader import Reader
 from ottla.connect.connectors.mysql.numbers import decimal_decoder
 
@@ -106,7 +107,8 @@ def _sized(data: bytes, at: int) -> bytes:
 def _opaque(kind: int, data: bytes) -> Any:
     """Decode an SQL value. Dates and times look as in a query, and all other types are base64, as in Debezium."""
     if kind == _DECIMAL:
-        return _Number(format(decimal_decoder(data[0], data[1])[1](data[2:]), "f"))
+        (number,), _ = MySqlRows([decimal_decoder(data[0], data[1])]).image(b"\0" + data[2:], 0)
+        return _Number(format(number, "f"))
     if kind not in (_DATE, _TIME, *_DATETIMES):
         return b64encode(data).decode()
     signed = int.from_bytes(data, "little", signed=True)

@@ -53,7 +53,7 @@ class Layout:
         self.table, self._fields, self._row_end = table, fields, row_end
         self._json = [at for at, column in enumerate(logged) if column.kind == "json"]
         self.is_versioned = row_end is not None
-        self._names = [name for name, _, _ in fields if name]
+        self._names = [name for name, *_ in fields if name]
         self._count_size = 1 if len(fields) < 251 else 3
         self._bitmap_size = (len(fields) + 7) // 8
         self._readers: dict[tuple[bytes, int], ReadImage] = {}
@@ -111,7 +111,7 @@ class Layout:
                 )
             for bit, at in enumerate(self._json):
                 if partial >> bit & 1:
-                    fields[at] = *fields[at][:2], bytearray
+                    fields[at] = *fields[at][:2], "bytes", bytearray
             self._readers[bitmap, partial] = image_reader([f for at, f in enumerate(fields) if present >> at & 1])
         return self._readers[bitmap, partial]
 
@@ -207,8 +207,6 @@ class Layouts:
         key = tuple(name for name in key if name != row_end)
         if present and set(present.identity) <= by_name.keys() and set(key) in (set(), set(present.identity)):
             key = present.identity
-        keys = {*key, *self._config.table(table_id, columns, key, SOURCE).key}  # these are compared with a query's
-        columns = [replace(column, is_stored=column.name not in keys) for column in columns]
         table = self._config.table(table_id, columns, key, SOURCE)
         fields = [field_of(each, table.by_name.get(each.name), self._charset) for each in logged]
         if row_end not in by_name:

@@ -1,6 +1,6 @@
 """Decoders for the row images of the binary log, which produce the values that a query would return.
 
-A function is compiled for each table. It steps over the columns that are not captured without decoding them.
+The native reader steps over the columns that are not captured without decoding them.
 """
 
 from __future__ import annotations
@@ -12,6 +12,7 @@ from ipaddress import IPv4Address, IPv6Address
 from typing import Any, Final
 from uuid import UUID
 
+from ottla._native import MySqlRows
 from ottla.connect.api import ConnectError
 from ottla.connect.connectors.mysql import json_binary
 from ottla.connect.connectors.mysql.charsets import Decode
@@ -21,10 +22,10 @@ from ottla.connect.connectors.mysql.table_map import Logged
 
 ReadImage = Callable[[bytes, int], tuple[tuple[Any, ...], int]]
 """Decodes the image at an index of an event, and returns its captured values with the index after it."""
-Field = tuple[str | None, int, Callable[[bytes], Any] | struct.Struct]
-"""A column's name if it is captured, its size (negative: the size of its length), and its decoder."""
+Field = tuple[str | None, int, str, Any]
+"""A column's name if it is captured, and its `Decoder`. A negative size is that of the value's length."""
 
-_INTEGERS: Final = {"tinyint": "b", "smallint": "h", "int": "i", "bigint": "q"}
+_INTEGERS: Final = {"tinyint": 1, "smallint": 2, "mediumint": 3, "int": 4, "bigint": 8}
 PACKED: Final[dict[str, Callable[[bytes], object]]] = {
     "uuid": lambda data: UUID(bytes=data.ljust(16, b"\0")),
     "inet4": lambda data: IPv4Address(data.ljust(4, b"\0")),
@@ -41,31 +42,31 @@ def field_of(logged: Logged, column: Column | None, charset: Callable[[str], Dec
     """
     name, kind, unsigned = column.name if column else None, logged.kind, bool(column and column.unsigned)
     members = column.members if column and kind in ("enum", "set") else ()
-    if code := _INTEGERS.get(kind) or {"float": "f", "double": "d"}.get(kind):
-        layout = struct.Struct("<" + (code.upper() if unsigned and kind in _INTEGERS else code))
-        return name, layout.size, layout
-    if column is not None and column.stored is not None:
-        return name, column.stored[0], bytes
+    if kind in _INTEGERS:
+        return name, _INTEGERS[kind], "unsigned" if unsigned else "signed", None
     match kind:
-        case "mediumint":
-            return name, 3, lambda data: int.from_bytes(data, "little", signed=not unsigned)
+        case "float" | "double":
+            layout = struct.Struct("<" + kind[0])
+            return name, layout.size, "bytes", lambda data: layout.unpack(data)[0]
         case "decimal":
             return name, *decimal_decoder(*logged.arguments)
         case "bit":
-            return name, (logged.arguments[0] + 7) // 8, bytes
+            return name, (logged.arguments[0] + 7) // 8, "bytes", None
         case "year":
-            return name, 1, lambda data: data[0] and data[0] + 1900
+            return name, 1, "bytes", lambda data: data[0] and data[0] + 1900
         case "date" | "datetime" | "timestamp" | "time":
             return name, *time_decoder(kind, (*logged.arguments, 0)[0])
         case "enum":
             labels = "", *members
-            return name, logged.size, lambda data: labels[int.from_bytes(data, "little")]
+            return name, logged.size, "bytes", lambda data: labels[int.from_bytes(data, "little")]
         case "set":
-            return name, logged.size, lambda data: _chosen(int.from_bytes(data, "little"), members)
+            return name, logged.size, "bytes", lambda data: _chosen(int.from_bytes(data, "little"), members)
         case "char" | "varchar" | "text" | "json" | "geometry" | "vector" | "array":
             size = -1 - (logged.size > 255) if kind.endswith("char") else -logged.size
             decode = _content(column, charset)
-            return name, size, (lambda data: decode(_decompressed(data))) if logged.is_compressed else decode
+            if logged.is_compressed:
+                return name, size, "bytes", lambda data: decode(_decompressed(data))
+            return (name, size, "text", None) if decode is bytes.decode else (name, size, "bytes", decode)
     raise ConnectError(
         f"The column {name or logged.name} has the storage type {kind}, which this connector cannot read. "
         "ALTER TABLE ... FORCE upgrades pre-5.6 time columns; otherwise put the table in table.exclude.list."
@@ -96,29 +97,5 @@ def _content(column: Column | None, charset: Callable[[str], Decode]) -> Callabl
 
 
 def image_reader(fields: Sequence[Field]) -> ReadImage:
-    """Compile the decoder for images with these columns."""
-    scope: dict[str, Any] = {"number": int.from_bytes}
-    size = (len(fields) + 7) // 8
-    nulls = "data[at]" if size == 1 else f"number(data[at:at + {size}], 'little')"
-    lines, entries = ["def read(data, at):", f"nulls = {nulls}; at += {size}"], []
-    for index, (name, size, decode) in enumerate(fields):
-        if size >= 0:
-            step = f"start = at; at += {size}"
-        else:
-            lengths = {-1: "data[at]", -2: "(data[at] | data[at + 1] << 8)"}
-            length = lengths.get(size, "number(data[at:start], 'little')")
-            step = f"start = at + {-size}; at = start + {length}"
-        if name is None:
-            lines.append(f"if not nulls & {1 << index}: {step}")
-            continue
-        if isinstance(decode, struct.Struct):
-            scope[f"decode{index}"], step = decode.unpack_from, f"v{index}, = decode{index}(data, at); at += {size}"
-        else:
-            forms: dict[Any, str] = {bytes: "data[start:at]", bytes.decode: "data[start:at].decode()"}
-            scope[f"decode{index}"] = decode
-            step += f"; v{index} = " + forms.get(decode, f"decode{index}(data[start:at])")
-        lines += [f"if nulls & {1 << index}: v{index} = None", f"else: {step}"]
-        entries.append(f"v{index}, ")
-    exec("\n ".join([*lines, f"return ({''.join(entries)}), at"]), scope)
-    read: ReadImage = scope["read"]
-    return read
+    """Return the decoder for images with these columns."""
+    return MySqlRows([(size, "skip" if name is None else kind, detail) for name, size, kind, detail in fields]).image

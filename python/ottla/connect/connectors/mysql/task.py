@@ -8,11 +8,8 @@ from collections.abc import Iterator
 from contextlib import AbstractContextManager, closing, nullcontext
 from typing import Any
 
-import msgspec
-
 from ottla.connect.api import ConnectError, Json, SourceRecord
-from ottla.connect.connectors.changes.batch import Entries
-from ottla.connect.connectors.changes.envelope import VERSION, TableId, as_dict
+from ottla.connect.connectors.changes.envelope import TableId, source_of
 from ottla.connect.connectors.changes.log_task import LogTask
 from ottla.connect.connectors.changes.task import WAIT_S, Batches
 from ottla.connect.connectors.mysql import ddl
@@ -26,8 +23,6 @@ from ottla.connect.connectors.mysql.resumption import current, resumed
 from ottla.connect.connectors.mysql.schema_changes import schema_change, table_change
 
 log = logging.getLogger("ottla.connect.mysql")
-
-_Source: Any = msgspec.defstruct("Source", [field.name for field in SOURCE.fields], gc=False)
 
 
 def _names(statement: str, table: TableId) -> bool:
@@ -66,14 +61,15 @@ class MySqlTask(LogTask[MySqlConfig]):
         initial = tables if offset.get("snapshot") or (not offset and config.takes_snapshot) else []
         self.rows_expected = database.estimate(initial) if initial else 0
         self._layouts = Layouts(config, database, self.describe)
-        self._shortcut = Shortcut(config.max_batch_size)
+        self._shortcut = Shortcut(config.max_batch_size, self.source)
         self._log = BinaryLog(
             start, self._layouts, self._shortcut, is_mariadb=database.is_mariadb, reports_ends=bool(self.transactions)
         )
 
         self._items: Iterator[Item] = iter(())
         self._is_takeover = bool(offset) and "server" not in offset
-        self._kind, self._prefix = "mariadb" if database.is_mariadb else "mysql", config.topic_prefix
+        shared = source_of("mariadb" if database.is_mariadb else "mysql", config.topic_prefix, "", 0, row=0)
+        self._source = {**dict.fromkeys(SOURCE.field_schemas), **shared, "snapshot": config.streaming_mark}
         return {**self._log.offset, **self.plan(offset, initial)}
 
     def _run(self) -> Batches:
@@ -95,18 +91,15 @@ class MySqlTask(LogTask[MySqlConfig]):
         return self._log.gtid or "file={},pos={}".format(*self._log.committed)
 
     def source(self, table: TableId, ts_ms: int | None = None) -> dict[str, Any]:
-        at = self._log
-        ts_us, position = (at.time_us, at.start) if ts_ms is None else (ts_ms * 1000, at.end)
-        return {**as_dict(self.advanced((table, ts_us, at.server_id, at.gtid, at.thread, at.file, position), 0))}
+        at, source = self._log, self._source.copy()
+        ts_us, source["pos"] = (at.time_us, at.start) if ts_ms is None else (ts_ms * 1000, at.end)
+        source["ts_ms"], source["ts_us"], source["ts_ns"] = ts_us // 1000, ts_us, ts_us * 1000
+        source["db"], source["table"] = table
+        source["server_id"], source["gtid"] = at.server_id, at.gtid
+        source["thread"], source["file"] = at.thread, at.file
+        return source
 
-    def advanced(self, shared: Any, position: int) -> Any:
-        (database, table), ts_us, server_id, gtid, thread, file, start = shared
-        return _Source(
-            VERSION, self._kind, self._prefix, ts_us // 1000, None, database, None, ts_us, ts_us * 1000,
-            table, server_id, gtid, file, start, position, thread, None,
-        )  # fmt: skip
-
-    def read_log(self, records: Entries) -> bool:
+    def read_log(self, records: list[SourceRecord]) -> bool:
         limit, ms, at = self.config.max_batch_size, self.now_ms, self._log
         self._shortcut.records, self._shortcut.now_ms, plain = records, ms, self._shortcut.layouts
         plain.clear()
@@ -125,16 +118,18 @@ class MySqlTask(LogTask[MySqlConfig]):
             else:
                 layout, changes, delivered = item
                 table = layout.table
-                source = table.id, at.time_us, at.server_id, at.gtid, at.thread, at.file, at.start
+                source = self.source(table.id)
                 if changes[0][0] != "c" or delivered or layout.is_versioned or not self.has_plain_inserts(table):
                     self._on_rows(records, item, source)
                     if self.chunks.scans:  # a signal may have started a snapshot
                         plain.clear()
-                elif len(changes) == 1:
-                    records.append((table, "c", None, changes[0][2], source, 0, ms))
-                    plain.add(layout)
                 else:
-                    records += [(table, "c", None, change[2], source, row, ms) for row, change in enumerate(changes)]
+                    record, converted = table.record, table.converted
+                    for index, (_, _, row) in enumerate(changes):
+                        source["row"] = index
+                        records.append(record("c", None, converted(row), source.copy(), ms))
+                    if len(changes) == 1:
+                        plain.add(layout)
             if len(records) >= limit:
                 return True
         self._dump.consume(at.consumed)
@@ -144,14 +139,14 @@ class MySqlTask(LogTask[MySqlConfig]):
         self._items = at.read(packets)
         return True
 
-    def _on_rows(self, records: Entries, rows: Rows, source: Any) -> None:
+    def _on_rows(self, records: list[SourceRecord], rows: Rows, source: Json) -> None:
         layout, changes, delivered = rows
         table = layout.table
         for at, (operation, before, after) in enumerate(changes):
             if self.chunks.scans:
                 self.note_change(table, operation, table.row(before), table.row(after))
             self.is_replaying = at < delivered
-            self.emit([] if self.is_replaying else records, table, operation, before, after, source, at)
+            self.emit([] if self.is_replaying else records, table, operation, before, after, {**source, "row": at})
 
     def _on_unread_commit(self, xid: str) -> None:
         if self._is_takeover or not self.config.takes_snapshot:  # Debezium has read its changes, or they are not wanted
@@ -163,8 +158,8 @@ class MySqlTask(LogTask[MySqlConfig]):
             )
             log.warning(text, xid, len(again))
 
-    def _on_ddl(self, statement: Statement) -> Entries:
-        changes, records = ddl.parse(statement.text, statement.database), Entries()
+    def _on_ddl(self, statement: Statement) -> list[SourceRecord]:
+        changes, records = ddl.parse(statement.text, statement.database), list[SourceRecord]()
         self._layouts.on_ddl(changes)
         origins = (change.origin for change in changes if change.kind == "ALTER")
         changed = {table.table.lower() for table in (*origins, *(change.table for change in changes)) if table}

@@ -128,7 +128,8 @@ class Database:
                     problem = f"{table}.{row[0]} is a {row[1]}, which capture.mode={config.capture_mode} cannot read"
                     raise ConfigError("column.exclude.list", f"{problem}: put it in column.exclude.list")
                 columns.append(made)
-        return Table(table, tuple(columns), key, config.topic_prefix, SOURCE, name=config.topic(*table))
+        name, constraints = config.topic(*table), config.schema_constraints
+        return Table(table, tuple(columns), key, config.topic_prefix, SOURCE, name=name, has_constraints=constraints)
 
     def read(
         self, table: Table[Column], after: Sequence[str] | None, *, as_of: int = 0, since: int = 0, by: str = ""

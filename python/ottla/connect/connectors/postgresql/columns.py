@@ -10,7 +10,6 @@ from datetime import datetime
 from decimal import Decimal
 from typing import Any, Final, NamedTuple
 
-from ottla._schemas.types import signed_bytes
 from ottla.connect.api import (
     BOOLEAN,
     BYTES,
@@ -26,15 +25,13 @@ from ottla.connect.api import (
     map_of,
     optional,
 )
-from ottla.connect.connectors.changes.envelope import Converter, PlainColumn, Shortcut, named, source_schema
+from ottla.connect.connectors.changes.envelope import Converter, PlainColumn, named, source_schema
 from ottla.connect.connectors.changes.types import (
-    EPOCH,
     JSON,
-    MICROSECOND,
-    UNITS_US,
     Modes,
     Type,
     enum_schema,
+    epoch_steps,
     unavailable,
     zero,
 )
@@ -43,8 +40,6 @@ from ottla.connect.connectors.postgresql.pgoutput import Unavailable
 from ottla.connect.connectors.postgresql.shapes import SHAPES
 from ottla.connect.connectors.postgresql.times import time_type
 from ottla.connect.convert.json_values import encoder
-from ottla.connect.convert.logical import scale_of
-from ottla.connect.schema import DECIMAL_NAME
 
 SOURCE: Final = source_schema(
     "postgresql",
@@ -116,8 +111,9 @@ def _numeric(modifier: int, modes: Modes) -> Type:
         return schema, lambda text: _NOT_FINITE.get(text, text)
     if modes.decimal == "double":
         return schema, convert
-    exact = convert if modifier < 0 else Decimal  # the text has the column's scale
-    return schema, lambda text: text if text in _NOT_FINITE else exact(text)
+    if modifier >= 0:
+        return schema, Decimal  # the text has the column's scale
+    return schema, lambda text: text if text in _NOT_FINITE else convert(text)
 
 
 def _type(kind: SqlType, modes: Modes) -> Type:
@@ -171,25 +167,12 @@ def _array_parser(parse: Converter) -> Converter:
     return parse_array
 
 
-def _shortcut(kind: SqlType, schema: Schema) -> Shortcut | None:
-    if kind.is_array or kind.labels is not None:
-        return None
-    if kind.name in ("int2", "int4", "int8"):
-        return str, int
-    if kind.name == "numeric" and schema.name == DECIMAL_NAME and scale_of(schema) >= 0:
-        return str, lambda text: signed_bytes(int(text.replace(".", "")))  # the text has the column's scale
-    if unit_us := UNITS_US.get(schema.name):
-        parse, unit = datetime.fromisoformat, unit_us * MICROSECOND
-        return str, lambda text: (parse(text) - EPOCH) // unit
-    return None
-
-
 def column(
     name: str, kind: SqlType, config: PostgresConfig, *, is_required: bool, default: str | None, has_nulls: bool
 ) -> PlainColumn:
     """Create a column.
 
-    A value that its schema cannot represent, such as NaN, stays a string, so the converter rejects only that record.
+    A value that its schema cannot represent, such as NaN, is kept as it is, so the converter rejects only that record.
     A null in a required column becomes a zero: the old row of a deletion may have only its key.
 
     Args:
@@ -207,9 +190,9 @@ def column(
     schema = replace(schema, optional=has_nulls or not is_required)
     null = None if schema.optional else zero(schema)
     if parse is str:
-        if null is None:
-            return PlainColumn(name, schema, None)
-        return PlainColumn(name, schema, lambda text: null if text is None else text, (str, str))
+        return PlainColumn(
+            name, schema, None if null is None else lambda text: null if text is None else text, (str, ())
+        )
     omitted = unavailable(schema, config.unavailable_value_placeholder)
 
     def convert(text: str | None) -> Any:
@@ -220,4 +203,5 @@ def column(
         except (ValueError, ArithmeticError):
             return text
 
-    return PlainColumn(name, schema, convert, _shortcut(kind, schema))
+    steps = epoch_steps(schema)
+    return PlainColumn(name, schema, convert, (str, [datetime.fromisoformat, *steps] if steps else [parse]))

@@ -7,7 +7,9 @@ from contextlib import closing, contextmanager
 from typing import Any, Final
 
 import psycopg
+from psycopg.adapt import AdaptersMap, Transformer
 from psycopg.sql import SQL, Composable, Identifier, Literal
+from psycopg.types.string import TextLoader
 
 from ottla.connect.api import ConfigError, ConnectError
 from ottla.connect.connectors.changes.envelope import PlainColumn, Row, Table, TableId
@@ -51,6 +53,8 @@ _IS_REWRITTEN: Final = """
     AND relfilenode <> pg_relation_filenode(oid)"""
 """In a transaction, the table shows the file of the snapshot's time, and the function the current one."""
 _FIRST_USER_OID: Final = 16384
+_AS_TEXT: Final = AdaptersMap()
+_AS_TEXT.register_loader(0, TextLoader)  # the loader of unknown types, which all types are here
 
 
 @contextmanager
@@ -146,6 +150,7 @@ class Database:
         present, layout = {row[0]: row[3:] for row in self.query(_COLUMNS, relation.oid)}, []
         for found in relation.attributes:
             is_required, default = present.get(found.name, (found.name in key, None))
+            is_required &= config.schema_constraints or found.name in key
             kind = self._type(found.type_oid, found.modifier)
             nulls = found.name in with_nulls
             layout.append(column(found.name, kind, config, is_required=is_required, default=default, has_nulls=nulls))
@@ -182,12 +187,10 @@ class Database:
         return sql + SQL(" ORDER BY ") + key
 
     def _texts(self, table: Table[PlainColumn], sql: Any) -> list[Row]:
-        found, names = self._connection.execute(sql).pgresult, list(enumerate(table.by_name))
+        found, loader = self._connection.execute(sql).pgresult, Transformer(_AS_TEXT)
         assert found is not None
-        return [
-            {name: None if (data := found.get_value(row, at)) is None else data.decode() for at, name in names}
-            for row in range(found.ntuples)
-        ]
+        loader.set_pgresult(found)
+        return loader.load_rows(0, found.ntuples, table.named)
 
     def read(self, table: Table[PlainColumn], after: list[Any] | None, condition: str | None, limit: int) -> list[Row]:
         """Return the rows after a key, as text and in key order. A failure raises ConnectError."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 import struct
 from typing import Final, NamedTuple
 
+from ottla._native import pgoutput_row
 from ottla.connect.api import ConnectError
 from ottla.connect.connectors.changes.envelope import Operation, TableId
 from ottla.connect.connectors.changes.reader import Reader
@@ -13,8 +14,7 @@ START: Final = 25
 """The index of a message in the replication protocol's XLogData."""
 OPERATIONS: Final[dict[int, Operation]] = {ord("I"): "c", ord("U"): "u", ord("D"): "d"}
 _EPOCH_US: Final = 946_684_800_000_000
-_NEW, _FULL, _TEXT, _NULL = b"NOtn"
-_INT32: Final = struct.Struct(">I").unpack_from
+_NEW, _FULL = b"NO"
 Values = list[str | None]
 """The text of each of a relation's attributes."""
 
@@ -109,22 +109,10 @@ def decode(data: bytes) -> list[Begin | Commit | Relation | Truncate | TypeName 
 
 def rows(data: bytes, unavailable: Unavailable) -> tuple[Values | None, Values | None, bool]:
     """Decode the XLogData of a row change. Return the old and new row, and whether the old one is only a key."""
-    at, end, before, is_key = START + 5, len(data), None, False
-    while at < end:
-        which = data[at]
-        values: Values = []
-        count, at = data[at + 1] << 8 | data[at + 2], at + 3
-        for _ in range(count):
-            if data[at] == _TEXT:
-                start = at + 5
-                at = start + _INT32(data, at + 1)[0]
-                values.append(data[start:at].decode())
-            else:
-                values.append(None if data[at] == _NULL else unavailable)
-                at += 1
-        if which == _NEW:
-            if before is not None:
-                values = [old or new if new is unavailable else new for old, new in zip(before, values, strict=True)]
-            return before, values, is_key
-        before, is_key = values, which != _FULL
-    return before, None, is_key
+    first, at = pgoutput_row(data, START + 6, unavailable)
+    if (which := data[START + 5]) == _NEW:
+        return None, first, False
+    if at == len(data):
+        return first, None, which != _FULL
+    pairs = zip(first, pgoutput_row(data, at + 1, unavailable)[0], strict=True)
+    return first, [old or new if new is unavailable else new for old, new in pairs], which != _FULL

@@ -13,7 +13,6 @@ from typing import Any, Final
 
 from ottla.connect import api
 from ottla.connect.api import INT64, STRING, ConfigError, ConnectError, Json, SourceRecord, optional
-from ottla.connect.connectors.changes.batch import Entries
 from ottla.connect.connectors.changes.config import is_listed
 from ottla.connect.connectors.changes.envelope import (
     TRANSACTION,
@@ -51,7 +50,7 @@ class _Logged:
     def __init__(self, relation: Relation, database: Database) -> None:
         self._relation, self._database, self._with_nulls = relation, database, set[str]()
         self._names = [attribute.name for attribute in relation.attributes]
-        self.source: Json = {}
+        self.source: dict[str, Any] = {}
         """What the changes of `transaction` share."""
         self.transaction = 0
         self._describe()
@@ -96,6 +95,7 @@ class PostgresTask(LogTask[PostgresConfig]):
         self._exported: str | None = None
         own: dict[str, Any] = dict.fromkeys(("schema", "table", "txId", "lsn", "xmin", "origin", "origin_lsn"))
         self._source = dict(source_of("postgresql", config.topic_prefix, config.database_dbname, 0, **own))
+        self._source["snapshot"] = config.streaming_mark
         database.publication.check()
         database.load_types()
         added: list[TableId] = []
@@ -244,7 +244,7 @@ class PostgresTask(LogTask[PostgresConfig]):
     def transaction_id(self) -> str:
         return f"{self._source['txId']}:{self._transaction}"
 
-    def read_log(self, records: Entries) -> bool:
+    def read_log(self, records: list[SourceRecord]) -> bool:
         read, limit = self._replication.read, self.config.max_batch_size
         for count in range(limit):
             if (data := read(0 if records or count else WAIT_S)) is None:
@@ -263,7 +263,7 @@ class PostgresTask(LogTask[PostgresConfig]):
                 break
         return True
 
-    def _next_change(self, records: Entries, lsn: int) -> Entries:
+    def _next_change(self, records: list[SourceRecord], lsn: int) -> list[SourceRecord]:
         """Count a change, and return the list for its records. That is a temporary one if they were delivered."""
         self._count += 1
         self.is_replaying = (self._transaction, self._count) <= self._delivered
@@ -273,14 +273,16 @@ class PostgresTask(LogTask[PostgresConfig]):
             self.is_replaying |= (lsn, self._imported_count) <= last
         return [] if self.is_replaying else records
 
-    def advanced(self, shared: Any, position: int) -> Json:
-        return {**shared, "lsn": position, "sequence": f'["{shared["lsn"]}","{position}"]'}
+    def _shared_source(self, table: TableId) -> dict[str, Any]:
+        """Return what the `source` of a transaction's changes to a table have in common."""
+        return {**self._source, "schema": table.database, "table": table.table}
 
-    def _shared_source(self, table: TableId) -> Json:
-        """Return the `source` for `advanced`, whose `lsn` is the end of the last transaction."""
-        return {**self._source, "schema": table.database, "table": table.table, "lsn": self._lsn}
+    def _source_at(self, shared: dict[str, Any], lsn: int) -> Json:
+        source = shared.copy()
+        source["lsn"], source["sequence"] = lsn, f'["{self._lsn}","{lsn}"]'
+        return source
 
-    def _on_row(self, records: Entries, lsn: int, data: bytes) -> None:
+    def _on_row(self, records: list[SourceRecord], lsn: int, data: bytes) -> None:
         if self._imported or self._delivered[0]:
             records = self._next_change(records, lsn)
         else:
@@ -295,7 +297,11 @@ class PostgresTask(LogTask[PostgresConfig]):
             self._note(table, operation, table.row(before), table.row(after))
         if logged.transaction != self._transaction:
             logged.transaction, logged.source = self._transaction, self._shared_source(table.id)
-        self.emit(records, table, operation, before, after, logged.source, lsn)
+        source = self._source_at(logged.source, lsn)
+        if operation == "c" and after is not None and self.has_plain_inserts(table):
+            records.append(table.record("c", None, table.converted(after), source, self.now_ms))
+        else:
+            self.emit(records, table, operation, before, after, source)
 
     def _note(self, table: Table[PlainColumn], operation: Any, before: Row | None, after: Row | None) -> None:
         known = {name: value for name, value in (after or {}).items() if value is not self._unavailable}
@@ -306,7 +312,7 @@ class PostgresTask(LogTask[PostgresConfig]):
                 self.note_change(table, operation, before)
             self.chunks.on_partial_change(table, known)
 
-    def _on_message(self, records: Entries, lsn: int, message: Any) -> None:
+    def _on_message(self, records: list[SourceRecord], lsn: int, message: Any) -> None:
         source = self._source
         match message:
             case pgoutput.Begin(final_lsn, time_us, xid):
@@ -328,7 +334,9 @@ class PostgresTask(LogTask[PostgresConfig]):
                 kept = self._next_change(records, lsn)
                 if logged := self._tables[oid]:
                     self.on_altered(logged.table.id)
-                    self.emit(kept, logged.table, "t", None, None, self._shared_source(logged.table.id), lsn)
+                    self.emit(
+                        kept, logged.table, "t", None, None, self._source_at(self._shared_source(logged.table.id), lsn)
+                    )
             case pgoutput.TypeName(oid, name):
                 self.database.type_names[oid] = name
             case pgoutput.Origin():
@@ -350,7 +358,7 @@ class PostgresTask(LogTask[PostgresConfig]):
         value = {
             "op": "m",
             "ts_ms": now_ms(),
-            "source": self.advanced(self._shared_source(TableId("", "")), message.lsn),
+            "source": self._source_at(self._shared_source(TableId("", "")), message.lsn),
         }
         record = SourceRecord(
             topic=config.topic("message"),
