@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Callable, Mapping
+from copy import copy
+from decimal import Decimal
 from typing import Any
 
 import trio
 
 from ottla.client import Consumer, TopicPartition
-from ottla.connect.api import ConnectRecord
+from ottla.connect.api import ConnectRecord, SourceRecord
+from ottla.connect.convert.json import JsonConverter
 from ottla.connect.pipeline import StageError
 from ottla.connect.runtime import sink, source
 from ottla.connect.runtime.calls import Calls
@@ -16,7 +20,18 @@ from ottla.connect.runtime.clients import open_admin
 from ottla.connect.runtime.parts import Parts
 
 Show = Callable[[ConnectRecord | StageError], None]
-"""A callback that receives a transformed record, or its error."""
+"""A callback that receives a record as a source writes it or a sink gets it, or its error."""
+
+
+class _Payloads:
+    """A reader of JSON that shows it as it is written, without its schema."""
+
+    def __init__(self, converter: JsonConverter) -> None:
+        self._has_schemas = converter.has_schemas
+
+    def from_bytes(self, topic: str, data: bytes | None) -> tuple[None, Any]:
+        found = json.loads(data or "null", parse_float=Decimal)
+        return None, found["payload"] if data and self._has_schemas else found
 
 
 async def preview(parts: Parts, consumer: Mapping[str, str], *, count: int, idle_timeout_s: float, show: Show) -> int:
@@ -37,6 +52,10 @@ class _Rows:
         self.left = count
         self._parts, self._idle_timeout_s, self._show = parts, idle_timeout_s, show
         self._deadline = trio.current_time() + idle_timeout_s
+        self._reader = copy(parts.converters)
+        for part in ("key", "value"):
+            if isinstance(converter := getattr(parts.converters, part), JsonConverter):
+                setattr(self._reader, part, _Payloads(converter))
 
     @property
     def wait_s(self) -> float:
@@ -50,6 +69,8 @@ class _Rows:
         if isinstance(record, ConnectRecord):
             try:
                 made = self._parts.transforms.apply(record)
+                if isinstance(made, SourceRecord):
+                    made = self._parts.converters.as_read(made, self._reader)
             except StageError as error:
                 record = error
             else:

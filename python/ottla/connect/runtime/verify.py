@@ -1,7 +1,8 @@
 """Comparison of a CDC source's tables with its topics, or with the tables of an SQL sink. All calls block.
 
 The source runs as a preview of its snapshot, which leaves no state in the database. Its rows pass through the same
-transforms and converters as its records did. A row that changes during the comparison may be reported.
+transforms and converters as its records did, but keep their values: no null becomes a default, and no decimal becomes
+bytes that lack their scale. A row that changes during the comparison may be reported.
 """
 
 from __future__ import annotations
@@ -10,9 +11,9 @@ import json
 import re
 from collections.abc import Iterator, Mapping
 from contextlib import closing, suppress
+from copy import copy
 from dataclasses import fields, replace
 from itertools import groupby
-from types import SimpleNamespace
 from typing import Any, Final
 
 import msgspec
@@ -25,8 +26,8 @@ from ottla.connect.connectors.changes.log_task import LogTask
 from ottla.connect.connectors.sql_sink.comparison import Comparison
 from ottla.connect.connectors.sql_sink.rows import omitted_columns, write_of
 from ottla.connect.connectors.sql_sink.target import Target
+from ottla.connect.convert.json import JsonConverter
 from ottla.connect.convert.json_values import write_json
-from ottla.connect.pipeline import Produced
 from ottla.connect.runtime.parts import Parts
 from ottla.connect.runtime.source import Context
 from ottla.connect.transform.regex import compile_regex
@@ -37,6 +38,7 @@ _SNAPSHOT_ONLY: Final = {
     "heartbeat_interval_ms": 0,
     "include_schema_changes": False,
     "provide_transaction_metadata": False,
+    "schema_constraints": False,  # without defaults, nothing can replace a null
 }
 _FRACTION: Final = re.compile(r"(\d{4}-\d\d-\d\dT[\d:]{8}(?:\.\d*[1-9])?)\.?0*Z")
 
@@ -59,13 +61,15 @@ class Verification:
     """One comparison. After it, `rows` counts the compared rows, and `skipped` names the topics without keys."""
 
     def __init__(self, source: Parts) -> None:
-        self._source = source
+        self._source, self._writer = source, copy(source.converters)
+        if isinstance(self._writer.value, JsonConverter):
+            self._writer.value = self._writer.value.with_readable_decimals()
         self.rows, self.skipped = 0, set[str]()
         self._topics: set[str] = set()
         """The topics of all captured tables, even of empty ones."""
 
-    def _chunks(self) -> Iterator[list[Produced]]:
-        """Yield the serialized records of the source's current rows."""
+    def _chunks(self) -> Iterator[list[SourceRecord]]:
+        """Yield the transformed records of the source's current rows."""
         source, context = self._source, Context(self._source.name, 0)
         known = {field.name for field in fields(source.config)}
         config = replace(source.config, **{name: value for name, value in _SNAPSHOT_ONLY.items() if name in known})
@@ -76,24 +80,24 @@ class Verification:
             if not source.transforms:
                 self._topics |= {config.topic(*table) for table in task.database.tables()}
             while task.offset.get("snapshot") or task.chunks.scans:
-                yield list(filter(None, map(self._serialized, task.poll())))
+                yield list(filter(None, map(self._transformed, task.poll())))
         finally:
             task.stop()
 
-    def _serialized(self, record: SourceRecord) -> Produced | None:
+    def _transformed(self, record: SourceRecord) -> SourceRecord | None:
         if record.value is None or record.value["after"] is None or not (made := self._source.transforms.apply(record)):
             return None
         if made.key is None:
             self.skipped.add(made.topic)
             return None
-        return self._source.converters.to_kafka(made, 0)
+        return made
 
     def against_topics(self, settings: Mapping[str, str]) -> Iterator[Difference]:
         """Compare with the last record of each key. A hash of each column of the topics' rows is held in memory."""
         tables: dict[str, dict[bytes, dict[str, int]]] = {}
         matched: set[tuple[str, bytes]] = set()
         for chunk in self._chunks():
-            for record in (_consumed(self._source, produced) for produced in chunk):
+            for record in (self._writer.as_read(made, self._source.converters) for made in chunk):
                 if record.topic not in tables:
                     tables[record.topic] = self._folded(record.topic, settings)
                 place = record.topic, write_json(record.key)
@@ -141,7 +145,9 @@ class Verification:
 
             def differences() -> Iterator[Any]:
                 for chunk in self._chunks():
-                    records = (_consumed(sink, produced) for produced in chunk if pattern.fullmatch(produced[0]))
+                    records = (
+                        self._writer.as_read(one, sink.converters) for one in chunk if pattern.fullmatch(one.topic)
+                    )
                     writes = [write_of(sink.config, kept) for kept in filter(None, map(sink.transforms.apply, records))]
                     self.rows += len(writes)
                     for _, alike in groupby(filter(None, writes), key=lambda write: write.shape):
@@ -151,12 +157,6 @@ class Verification:
 
             for table, key, problem, columns in differences():
                 yield Difference(place=table, key=key, problem=problem, columns=columns)
-
-
-def _consumed(parts: Parts, produced: Produced) -> SinkRecord:
-    topic, _, key, value, _, _ = produced
-    found = SimpleNamespace(topic=topic, partition=0, offset=0, timestamp_ms=0, key=key, value=value, headers=())
-    return parts.converters.from_kafka(found)
 
 
 def _records(topic: str, settings: Mapping[str, str]) -> Iterator[Any]:

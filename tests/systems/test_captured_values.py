@@ -1,0 +1,112 @@
+"""The documented configuration of a CDC source keeps values, and `preview` and `verify` judge what is written."""
+
+from __future__ import annotations
+
+import json
+import subprocess
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any
+
+import httpx
+import pytest
+
+from ottla import embedded
+from ottla.client.sync import Consumer
+from tests.kit.connect_worker import OTTLA, alone
+from tests.systems.databases import PostgreSql
+from tests.systems.debezium_cases import session
+from tests.systems.pipes import texts
+from tests.systems.servers import wait_until
+
+pytestmark = pytest.mark.systems
+
+DEBEZIUM = "io.debezium.connector.postgresql.PostgresConnector"
+TOPIC = "db.public.t"
+
+
+class Capture:
+    """The table `t` with one row, and a connector for it."""
+
+    def __init__(self, broker: Any, run: Any, file: Path) -> None:
+        self.broker, self.run, self.file = broker, run, file
+
+    def ottla(self, *words: Any) -> str:
+        command = [*OTTLA, *map(str, words), "-b", self.broker.bootstrap_servers]
+        done = subprocess.run(command, capture_output=True, text=True, check=False)
+        assert done.stdout, done.stderr
+        return done.stdout
+
+    def values(self, count: int) -> list[bytes]:
+        found: list[Any] = []
+        with Consumer({"bootstrap.servers": self.broker.bootstrap_servers, "auto.offset.reset": "earliest"}) as reader:
+            reader.assign([(TOPIC, 0)])
+            wait_until(lambda: found.extend(reader.poll(200)) or len(found) >= count, lambda: found)
+        return [record.value for record in found]
+
+    def differences(self) -> list[list[str]]:
+        return [
+            one["columns"] for one in json.loads(self.ottla("connect", "verify", self.file, "--json"))["differences"]
+        ]
+
+
+@pytest.fixture(scope="module")
+def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[PostgreSql]:
+    with PostgreSql(tmp_path_factory.mktemp("postgresql"), "--fsync=off") as started:
+        yield started
+
+
+@contextmanager
+def capturing(server: PostgreSql, home: Path, name: str, converter: str = "", **more: str) -> Iterator[Capture]:
+    with session(server) as (settings, run), embedded(registry=True) as broker:
+        run("CREATE TABLE t (id SERIAL PRIMARY KEY, total NUMERIC(10,2) NOT NULL, stock INT DEFAULT 10)")
+        run("INSERT INTO t VALUES (1, 12.50, NULL)")
+        own = {"connector.class": name, "key.converter": "JsonConverter", **more}
+        if converter:
+            own |= {"value.converter": converter, "value.converter.schema.registry.url": broker.registry_url}
+        (file := home / "shop.json").write_text(json.dumps({"connectors": {"shop": texts(settings | own)}}))
+        yield Capture(broker, run, file)
+
+
+@pytest.mark.parametrize(
+    ("name", "row", "differences"),
+    [("Postgres", '"total":12.50,"stock":null', []), (DEBEZIUM, '"total":"BOI=","stock":10', [["total", "stock"]])],
+)
+def test_preview_and_verify(server: PostgreSql, tmp_path: Path, name: str, row: str, differences: Any) -> None:
+    with capturing(server, tmp_path, name) as capture:
+        assert row in capture.ottla("connect", "preview", 1, capture.file)
+        with alone(capture.broker.bootstrap_servers, tmp_path, capture.file):
+            assert row.encode() in capture.values(1)[0]
+        assert capture.differences() == differences
+
+
+def add_field(capture: Capture) -> None:
+    capture.values(1)
+    capture.run("ALTER TABLE t ADD COLUMN rank INT DEFAULT 3 NOT NULL; ALTER TABLE t ALTER COLUMN rank DROP DEFAULT")
+    capture.run("INSERT INTO t VALUES (2, 1, 1, 4); UPDATE t SET stock = NULL WHERE id = 1")
+
+
+@pytest.mark.parametrize("converter", ["AvroConverter", "JsonSchemaConverter", "ProtobufConverter"])
+def test_djangos_add_field(server: PostgreSql, tmp_path: Path, converter: str) -> None:
+    with capturing(server, tmp_path, "Postgres", converter) as capture:
+        assert '"total":12.50,"stock":null' in capture.ottla("connect", "preview", 1, capture.file)
+        assert httpx.get(f"{capture.broker.registry_url}/subjects").json() == []
+        with alone(capture.broker.bootstrap_servers, tmp_path, capture.file):
+            add_field(capture)
+            capture.values(3)
+        assert capture.differences() == []
+
+
+def test_a_rejected_schema_stops_the_task_and_names_the_column(server: PostgreSql, tmp_path: Path) -> None:
+    with capturing(server, tmp_path, DEBEZIUM, "AvroConverter", errors_tolerance="all") as capture:
+        with alone(capture.broker.bootstrap_servers, tmp_path, capture.file) as worker:
+            add_field(capture)
+
+            def status() -> str:
+                return httpx.get(f"{worker.rest.address}/connectors/shop/status").text
+
+            wait_until(lambda: "the field 'after.rank' is new" in status(), status)
+            httpx.put(f"{capture.broker.registry_url}/config/{TOPIC}-value", json={"compatibility": "NONE"})
+            httpx.post(f"{worker.rest.address}/connectors/shop/tasks/0/restart")
+            assert len(capture.values(3)) == 3
