@@ -23,7 +23,7 @@ from joserfc import jwt
 from joserfc.jwk import ECKey
 
 from ottla._config.properties import format_properties
-from ottla._schemas.protobuf import MessageReader
+from ottla._schemas.protobuf_codec import ProtobufCodec
 from ottla.client import serializers
 from ottla.testing.broker import EmbeddedBroker
 from tests.kit.certificates import Authority
@@ -151,7 +151,7 @@ def test_protobuf_of_a_class_in_both_directions(client: SchemaRegistryClient, ur
     ours, at = serializers.protobuf(url, Payment, subject="p-payments-value"), context("p-payments")
     data = ours.serialize(PAYMENT)
     text = client.get_latest_version("p-payments-value", fmt="serialized").schema.schema_str
-    generated = message_factory.GetMessageClass(MessageReader({"": text}).message_type([0]))
+    generated = message_factory.GetMessageClass(ProtobufCodec({"": text}).message_type([0]))
     message = ProtobufDeserializer(generated, None, client)(data, at)
     assert (message.payer, message.at.ToDatetime(UTC), message.HasField("note")) == ("ann", PAYMENT.at, False)
     assert ours.deserialize(ProtobufSerializer(generated, client)(message, context("p-copies"))) == PAYMENT

@@ -18,7 +18,6 @@ from ottla.connect.connectors.changes.config import is_listed
 from ottla.connect.connectors.http_push import HELD_BYTES_MAX, HttpPushConfig, HttpPushTask, Rejected
 from ottla.connect.connectors.log_files.formats import FORMATS, regex_format
 from ottla.connect.connectors.syslog.format import parse
-from ottla.connect.convert.avro import avro_reader
 from ottla.connect.convert.json import JsonConfig, JsonConverter
 from ottla.connect.convert.logical import decimal_of
 from ottla.connect.convert.text import parse_header
@@ -63,27 +62,6 @@ def test_syslog_keys_do_not_repeat_a_long_id() -> None:
 
 def test_an_apache_error_without_a_module_keeps_its_level() -> None:
     assert FORMATS["apache-error"].parse(APACHE + "[error] text")["level"] == "error"
-
-
-def record(name: str, *types: Any) -> Any:
-    return {"type": "record", "name": name, "fields": [{"name": f"f{i}", "type": t} for i, t in enumerate(types)]}
-
-
-def test_an_avro_schema_may_not_repeat_values_without_bytes() -> None:
-    doubled = record("R0", "null")
-    for level in range(1, 16):
-        doubled = record(f"R{level}", doubled, f"R{level - 1}")
-    for schema in ({"type": "array", "items": "null"}, {"type": "array", "items": record("Empty")}, doubled):
-        with pytest.raises(DataError, match="take no bytes"):
-            avro_reader(schema)
-    assert avro_reader({"type": "array", "items": ["null", "int"]})(b"\4\0\0\0")[1] == [None, None]
-
-
-def test_recursive_avro_has_a_depth_limit() -> None:
-    read = avro_reader(record("Node", "string", ["null", "Node"]))
-    assert read(b"\xd8\4" + b"x" * 300 + b"\2\0\0")[1] == {"f0": "x" * 300, "f1": {"f0": "", "f1": None}}
-    with pytest.raises(DataError, match="nested too deeply"):
-        read(b"\0\2" * 600 + b"\0\0")
 
 
 def test_a_json_envelope_may_not_multiply_its_fields() -> None:

@@ -7,13 +7,21 @@ from dataclasses import replace
 from datetime import UTC, date, datetime, time
 from decimal import Decimal
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
+from ottla._schemas import types
 from ottla._schemas.core import Request
 from ottla._schemas.framing import with_id
+from ottla._schemas.types import ANY, Type
 from ottla.connect.api import DataError
-from ottla.connect.convert.json import JsonConfig, JsonConverter
+from ottla.connect.auto_converter import AutoConfig, AutoConverter
+from ottla.connect.connectors.changes.types import Modes
+from ottla.connect.convert.json_schemas import from_json, to_json
+from ottla.connect.convert.json_values import write_json
+from ottla.connect.convert.typed import to_schema, to_type, typed_values
+from ottla.connect.pipeline import Converters
 from ottla.connect.schema import (
     BOOLEAN,
     BYTES,
@@ -21,6 +29,7 @@ from ottla.connect.schema import (
     DECIMAL,
     FLOAT64,
     INT16,
+    INT32,
     INT64,
     STRING,
     TIME,
@@ -76,6 +85,8 @@ def registry(monkeypatch: pytest.MonkeyPatch) -> list[dict[str, Any]]:
     schemas: list[dict[str, Any]] = []
 
     def send(request: Request, context: None) -> tuple[int, bytes]:
+        if request.url.endswith("/latest"):
+            return (200, b'{"id": %d}' % (len(schemas) - 1)) if schemas else (404, b'{"error_code": 40401}')
         if request.body is None:
             return 200, json.dumps(schemas[int(request.url.rpartition("/")[2].partition("?")[0])]).encode()
         schemas.append(json.loads(request.body))
@@ -136,7 +147,7 @@ def test_protobuf_keeps_logical_types_through_the_registry(registry: list[dict[s
     found, read = ProtobufConverter(CONFIG).from_bytes("orders", data)
     assert read == value
     assert found is not None
-    for name in ("price", "day", "at", "kind"):
+    for name in ("price", "day", "kind"):
         assert (found.field_schemas[name].name, found.field_schemas[name].parameters) == (
             kinds[name].name,
             kinds[name].parameters,
@@ -169,26 +180,99 @@ def test_names_that_the_format_does_not_allow(converter_type: Any, registry: lis
         converter.to_bytes("t", struct({"a b": INT64, "a_b": INT64}), {"a b": 1, "a_b": 2})
 
 
-def test_avro_of_other_producers(registry: list[dict[str, Any]]) -> None:
-    def record(name: str, **fields: Any) -> str:
-        return json.dumps({"type": "record", "name": name, "fields": [{"name": k} | v for k, v in fields.items()]})
+def record(name: str, **fields: Any) -> dict[str, Any]:
+    return {"type": "record", "name": name, "fields": [{"name": k, "type": v} for k, v in fields.items()]}
 
-    at, day = {"type": "long", "logicalType": "timestamp-micros"}, {"type": "int", "logicalType": "date"}
-    reference = {"name": "shop.Moment", "subject": "moment", "version": 0}
-    registry.append({"schema": record("shop.Moment", at={"type": at}, day={"type": day, "default": 1})})
-    registry.append({"schema": record("shop.Order", made={"type": "Moment"}), "references": [reference]})
-    registry.append({"schema": record("Node", value={"type": ["int", "string"]}, next={"type": ["null", "Node"]})})
-    registry.append({"schema": '["string", "shop.Moment"]', "references": [reference]})
-    converter = AvroConverter(CONFIG)
-    assert converter.from_bytes("t", with_id(3, b"\x02\x0a\x00")) == (None, {"at": 5, "day": date(1970, 1, 1)})
-    order = converter.from_bytes("t", with_id(1, b"\x0a\x04"))
-    assert JsonConverter(JsonConfig(schemas_enable=False)).to_bytes("t", *order) == b'{"made":{"at":5,"day":2}}'
-    assert converter.from_bytes("t", with_id(2, b"\x02\x02a\x00")) == (None, {"value": "a", "next": None})
+
+def read_by_all(registry: list[dict[str, Any]], schema: Any, payload: bytes) -> tuple[Any, Any]:
+    """Return what AvroConverter reads, after comparing it with AutoConverter."""
+    registry.append({"schema": json.dumps(schema)})
+    data, auto = with_id(len(registry) - 1, payload), AutoConverter(AutoConfig(schema_registry_url=("http://a",)))
+    found = AvroConverter(CONFIG).from_bytes("t", data)
+    assert found == auto.from_bytes("t", data)
+    return found
+
+
+def test_microseconds_stay_a_timestamp(registry: list[dict[str, Any]]) -> None:
+    avro = record("Visit", at={"type": "long", "logicalType": "timestamp-micros"})
+    schema, value = read_by_all(registry, avro, b"\x0a")
+    assert value == {"at": datetime(1970, 1, 1, 0, 0, 0, 5, UTC)}
+    assert schema.field_schemas["at"].name == TIMESTAMP.name
+    assert AvroConverter(CONFIG).round_trip(schema, value)[1] == value
+    assert write_json(value) == b'{"at":0.005}'
+
+
+def test_a_union_keeps_its_branch(registry: list[dict[str, Any]]) -> None:
+    union = [record("bank.Deposit", amount="int"), record("bank.Withdrawal", amount="int")]
+    schema, value = read_by_all(registry, record("Entry", what=union), b"\x02\x0a")
+    assert value == {"what": {"Deposit": None, "Withdrawal": {"amount": 5}}}
+    for each in (schema, from_json(to_json(schema))):  # also without the type that it remembers
+        convert: Any = typed_values(each)
+        assert convert(value) == {"what": ("Withdrawal", {"amount": 5})}
+    assert read_by_all(registry, union, b"\x02\x0a")[1] == {"amount": 5, "_type": "Withdrawal"}
+
+
+def test_recursive_and_referenced_avro(registry: list[dict[str, Any]]) -> None:
+    schema, value = read_by_all(registry, record("Node", n=["int", "string"], next=["null", "Node"]), b"\0\2\2\0\4\0")
+    convert: Any = typed_values(schema)
+    assert convert(value) == {"n": ("int", 1), "next": {"n": 2, "next": None}}
+    reference = {"name": "Node", "subject": "node", "version": 0}
+    registry.append({"schema": json.dumps(record("Tree", root="Node")), "references": [reference]})
+    assert AvroConverter(CONFIG).from_bytes("t", with_id(1, b"\0\2\0"))[1]["root"]["n"] == {"int": 1, "string": None}
+
+
+def test_avro_has_the_limits_of_its_codec(registry: list[dict[str, Any]]) -> None:
+    with pytest.raises(DataError, match="follow"):
+        read_by_all(registry, "int", b"\2\2")
+    with pytest.raises(DataError, match="nested too deeply"):
+        read_by_all(registry, record("Node", next=["null", "Node"]), b"\2" * 600 + b"\0")
+
+
+def test_wide_numbers(registry: list[dict[str, Any]]) -> None:
+    wide = replace(DECIMAL(30), parameters={"scale": "30", "connect.decimal.precision": "65"})
+    value = {"n": Decimal("9" * 35 + "." + "9" * 30)}
+    for kind in (AvroConverter, JsonSchemaConverter, ProtobufConverter):
+        assert kind(CONFIG).round_trip(struct({"n": wide}), value)[1] == value
+    text = ProtobufSchema('syntax = "proto3"; message M { uint64 n = 1; }', {}).serialized
+    registry.append({"schema": text, "schemaType": "PROTOBUF"})
+    assert ProtobufConverter(CONFIG).from_bytes("t", with_id(0, b"\0\x08" + b"\xff" * 9 + b"\1"))[1] == {"n": 2**64 - 1}
+
+
+@pytest.mark.parametrize("name", ["AvroConverter", "AutoConverter"])
+def test_a_schema_id_in_a_header(registry: list[dict[str, Any]], name: str) -> None:
+    registry.append({"schema": json.dumps(record("Visit", n="int"))})
+    settings = {"key.converter": "StringConverter", "value.converter.schema.registry.url": "http://a"}
+    headers = [("__value_schema_id", with_id(0, b"")), ("a", b"b")]
+    consumed = Mock(topic="t", key=None, value=b"\x0a", headers=headers)
+    found = Converters(settings | {"value.converter": name}, {}).from_kafka(consumed)
+    assert (found.value, [header.key for header in found.headers]) == ({"n": 5}, ["a"])
+
+
+def test_protobuf_fields_keep_their_numbers(registry: list[dict[str, Any]]) -> None:
+    for names in ("abc", "ac", "a", "ad"):
+        row = struct({"row": struct(dict.fromkeys(names, INT64)), "by": map_of(STRING, ADDRESS)})
+        ProtobufConverter(CONFIG).to_bytes("t", row, {"row": dict.fromkeys(names, 1), "by": {}})
+        text = ProtobufSchema(registry[-1]["schema"], {}).canonical
+        registry[-1]["schema"] = ProtobufSchema(text, {}).serialized
+        assert all(f"{name} = {'_abcd'.index(name)};" in text for name in names)
+
+
+def test_schemas_and_types_translate_without_loss() -> None:
+    named = replace(INT32, name="io.debezium.time.Date", version=1, doc="A day", default=3)
+    kinds = {"day": named, "price": optional(DECIMAL(2), default=Decimal("1.50")), "by": map_of(INT16, TIME)}
+    kinds |= {"free": Modes().decimal_type(None, None)[0], "photo": optional(BYTES, default=b"\xff"), "person": PERSON}
+    assert to_schema(to_type(struct(kinds, version=2))) == struct(kinds, version=2)
+    symbol = Type("enum", symbols=("A",), numbers=(3,))
+    type_ = Type("record", fields=(types.Field("a", symbol, aliases=("b",), number=7), types.Field("c", ANY)))
+    schema: Any = to_schema(type_)
+    assert to_type(schema) == type_
+    assert to_type(replace(schema, fields=schema.fields[:1])).fields == type_.fields[:1]
 
 
 def test_json_schemas_with_references_and_closed_objects(registry: list[dict[str, Any]]) -> None:
-    registry.append({"schema": json.dumps({"type": "object", "properties": {"a": {"$ref": "#/$defs/A"}}})})
+    schema = {"type": "object", "properties": {"a": {"$ref": "#/$defs/A"}}, "$defs": {"A": {"type": "integer"}}}
+    registry.append({"schema": json.dumps(schema), "schemaType": "JSON"})
     converter = JsonSchemaConverter(CONFIG)
-    assert converter.from_bytes("t", with_id(0, b'{"a": [1]}')) == (None, {"a": [1]})
+    assert converter.from_bytes("t", with_id(0, b'{"a": 1}')) == (struct({"a": optional(INT64)}), {"a": 1})
     converter.to_bytes("t", PERSON, ANN)
     assert json.loads(registry[1]["schema"])["properties"]["home"]["additionalProperties"] is False

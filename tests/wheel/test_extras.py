@@ -39,7 +39,7 @@ def connector(name: str, modules: str, settings: str = "") -> Extra:
 EXTRAS = {
     "arrow": Extra("client._consumer.arrow", python("import ottla; ottla.scan('t', servers='{servers}').to_arrow()")),
     "avro": Extra(
-        "_schemas.avro _schemas.avro_codec",
+        "_schemas.avro_codec",
         python("from ottla.client import serializers; serializers.avro('http://r', '\"int\"')"),
     ),
     "cassandra": connector("CassandraSource", "cassandra"),

@@ -62,7 +62,9 @@ class _Translation:
             return found
         if avro["type"] in ("record", "error", "enum", "fixed"):
             found = replace(found, name=avro["name"], aliases=tuple(avro.get("aliases", ())), size=avro.get("size", 0))
-        return annotated(replace(found, wire=avro["type"]), avro.get("connect.name"), avro.get("connect.parameters"))
+        return annotated(
+            replace(found, wire=avro["type"]), avro.get("connect.name"), avro.get("connect.parameters"), avro
+        )
 
     def _plain(self, avro: Mapping[str, Any], enclosing: tuple[str, ...]) -> Type:
         match base := avro["type"]:

@@ -76,7 +76,7 @@ class _Translation:
         kinds = [kinds] if isinstance(kinds, str) else kinds
         found_types = [self._of_kind(node, kind, inner, name) for kind in kinds if kind != "null"]
         found = union_of(found_types, nullable="null" in kinds)
-        return annotated(found, node.get("title"), node.get("connect.parameters"))
+        return annotated(found, node.get("title"), node.get("connect.parameters"), node)
 
     def _of_kind(self, node: Mapping[str, Any], kind: str, enclosing: tuple[str, ...], name: str) -> Type:
         if kind == "object":

@@ -26,6 +26,7 @@ DECIMAL_BYTES_MAX: Final = 16 << 10
 """About 39 000 digits. Converting between bytes and digits takes quadratic time."""
 SCALE_MAX: Final = 16_383
 """The largest scale of any supported database (PostgreSQL's)."""
+_DETAILS: Final = {"connect.type": str, "connect.version": int, "connect.doc": str}
 _EXACT: Final = Context(prec=100_000)
 
 
@@ -62,6 +63,8 @@ class Type(Struct, frozen=True):
     connect_name: str = ""
     """The name of the Connect schema that this type was written from, such as `io.debezium.time.Date`."""
     connect_parameters: tuple[tuple[str, str], ...] = ()
+    connect_details: tuple[tuple[str, Any], ...] = ()
+    """The rest of that schema, by Confluent's names: `connect.type`, `connect.version` and `connect.doc`."""
     wire: str = ""
     """The format's own name of the stored type, such as `fixed` or `sint32`. `union` if a value names its branch."""
     size: int = 0
@@ -115,10 +118,12 @@ def branch_names(union: Type) -> list[str]:
     return [f"{name}_{position}" for position, name in enumerate(names, 1)]
 
 
-def annotated(type_: Type, name: Any, parameters: Any) -> Type:
-    """Return a type with the name and the parameters of its Connect schema. Malformed ones are ignored."""
+def annotated(type_: Type, name: Any, parameters: Any, node: Any = None) -> Type:
+    """Return a type with the name, the parameters and the details in `node` of its Connect schema, unless malformed."""
     pairs = tuple((key, str(text)) for key, text in parameters.items()) if isinstance(parameters, dict) else ()
-    return replace(type_, connect_name=name if isinstance(name, str) else "", connect_parameters=pairs)
+    details = tuple((key, node[key]) for key, kind in _DETAILS.items() if node and type(node.get(key)) is kind)
+    name = name if isinstance(name, str) else ""
+    return replace(type_, connect_name=name, connect_parameters=pairs, connect_details=details)
 
 
 def decimal_of(data: bytes, scale: int) -> Decimal:

@@ -5,17 +5,12 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Annotated, Any, Final
 
-from ottla._common.extras import MissingExtra
 from ottla._common.fast_json import loads
-from ottla._schemas.framing import split_id
-from ottla._schemas.lookup import codec_of
+from ottla._schemas.framing import is_framed, split_id
 from ottla._schemas.subjects import subject_for
-from ottla._schemas.values import Convert
 from ottla.connect.api import DataError, Schema, Setting
 from ottla.connect.convert.json import JsonConfig, JsonConverter
-from ottla.connect.convert.typed import connect_form
-from ottla.connect.pipeline import ServiceError
-from ottla.connect.schema_converters import JsonSchemaConfig, Read, SchemaConverter, check_urls
+from ottla.connect.schema_converters import RegistryConfig, SchemaConverter, check_urls
 
 ENVELOPE: Final = b'{"schema"'
 """The beginning of JSON with a schema, as `JsonConverter` writes it."""
@@ -23,7 +18,7 @@ _IDS_MAX: Final = 10_000
 
 
 @dataclass(frozen=True, kw_only=True)
-class AutoConfig(JsonSchemaConfig):
+class AutoConfig(RegistryConfig):
     schema_registry_url: Annotated[tuple[str, ...], Setting("The URLs of the schema registry.", check=check_urls)] = ()
 
 
@@ -48,7 +43,7 @@ class AutoConverter(SchemaConverter):
     def from_bytes(self, topic: str, data: bytes | None) -> tuple[Schema | None, Any]:
         if data is None:
             return None, None
-        if data.startswith(b"\0") and len(data) >= 5 and (not self._is_key or self._has_key_schema(topic, data[:5])):
+        if is_framed(data) and (not self._is_key or self._has_key_schema(topic, data[:5])):
             if not self.has_registry:
                 raise DataError(f"the value has the schema id {split_id(data)[0]}: set schema.registry.url")
             return super().from_bytes(topic, data)
@@ -88,26 +83,3 @@ class AutoConverter(SchemaConverter):
             except DataError:
                 self._is_key_framed[topic, beginning] = False
         return self._is_key_framed[topic, beginning]
-
-    def _reader(self, schema_id: int) -> Read:
-        kind = self._run(self._registry.schema_type(schema_id))
-        texts = self._run(self._registry.with_references(schema_id, serialized=kind == "PROTOBUF"))
-        try:
-            codec = codec_of(schema_id, kind, texts)
-        except ValueError as error:
-            raise DataError(str(error)) from None
-        except MissingExtra as error:
-            raise ServiceError(str(error)) from None
-        forms: dict[str, tuple[Schema | None, Convert]] = {}  # a Protobuf schema can have several messages
-
-        def read(payload: bytes) -> tuple[Schema | None, Any]:
-            try:
-                value, type_ = codec.read(payload), codec.type_of(payload)
-                if type_.name not in forms:
-                    forms[type_.name] = connect_form(type_, is_json=kind == "JSON")
-                schema, convert = forms[type_.name]
-                return schema, convert(value)
-            except (ValueError, OverflowError) as error:
-                raise DataError(str(error)) from None
-
-        return read

@@ -4,25 +4,34 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from dataclasses import dataclass
-from functools import partial
+from functools import lru_cache, partial
 from typing import Annotated, Any, ClassVar, TypeVar
 
+from ottla._common.extras import MissingExtra
+from ottla._common.fast_json import loads
 from ottla._config.definition import ConfigError
 from ottla._http.credentials import Credentials
 from ottla._schemas.client import run
+from ottla._schemas.codec import FORMAT_NAMES, Codec
 from ottla._schemas.core import Operation, Registry, RequestRejected, url_problem
-from ottla._schemas.framing import split_id, with_id
+from ottla._schemas.framing import SchemaId, split_id, with_id
+from ottla._schemas.lookup import CACHED_MAX, codec_of
 from ottla._schemas.subjects import subject_for
+from ottla._schemas.types import ANY
+from ottla._schemas.values import from_text
 from ottla.connect.api import DataError, Secret, Setting
-from ottla.connect.convert.json_values import decoder, encoder, read_json, write_json
-from ottla.connect.convert.names import with_allowed_names
+from ottla.connect.convert.json_values import Style
+from ottla.connect.convert.json_writer import writer
+from ottla.connect.convert.names import same, with_allowed_names
+from ottla.connect.convert.typed import connect_form, differences
 from ottla.connect.paths import local_path
 from ottla.connect.pipeline import ServiceError
 from ottla.connect.schema import PerSchema, Schema
 from ottla.connect.settings import other_security_keys, texts_of
 
-Write = tuple[str, Callable[[Any], bytes]]
+Write = Callable[[Any], bytes]
 Read = Callable[[bytes], tuple[Schema | None, Any]]
 T = TypeVar("T")
 _STORE_TYPES = ("PEM", "PKCS12", "JKS")  # the type is detected from the content
@@ -79,40 +88,90 @@ class RegistryConfig:
 
 
 class SchemaConverter:
-    """The base of registry converters. Subclasses provide the schema text, the serializer and the deserializer."""
+    """The base of registry converters. A subclass provides the schema's text, and the format's codec does the rest."""
 
     config_type: ClassVar[type[RegistryConfig]] = RegistryConfig
-    schema_type: ClassVar[str]
+    schema_type: ClassVar[str] = ""
+    """The format. Empty: any."""
 
     def __init__(self, config: RegistryConfig, *, is_key: bool = False) -> None:
         self._registry, self._credentials = Registry(config.schema_registry_url), config.credentials()
         self._register = config.auto_register_schemas
         self._subject = partial(subject_for, is_key=is_key)
-        self._writers: PerSchema[Write] = PerSchema(self._writer)
-        self._readers: dict[int, Read] = {}
+        self._writers = PerSchema(lambda _: dict[str, Write]())
+        """By schema and topic."""
+        self._last: tuple[Schema | None, str, Write] = None, "", bytes
+        self._local = PerSchema(self._local_codec)
+        self._readers: dict[SchemaId, Read] = {}
+        self.codec = lru_cache(CACHED_MAX)(self._codec)
+        """Returns the codec for a schema id, or raises `DataError` or `ServiceError`."""
 
     def to_bytes(self, topic: str, schema: Schema | None, value: Any) -> bytes | None:
         if schema is None:
             if value is None:
                 return None
             raise DataError(f"{type(self).__name__} needs a value with a schema")
-        text, write = self._writers(schema)
-        schema_id = self._run(
-            self._registry.schema_id(self._subject(topic), text, self.schema_type, register=self._register)
-        )
-        return with_id(schema_id, write(value))
+        last_schema, last_topic, write = self._last
+        if schema is not last_schema or topic != last_topic:
+            if topic not in (writers := self._writers(schema)):
+                writers[topic] = self._registered(self._subject(topic), schema)
+            self._last = schema, topic, (write := writers[topic])
+        try:
+            return write(value)
+        except ValueError as error:
+            raise DataError(str(error)) from None
 
     def from_bytes(self, topic: str, data: bytes | None) -> tuple[Schema | None, Any]:
         if data is None:
             return None, None
         try:
             schema_id, payload = split_id(data)
-        except ValueError as error:
+            if (read := self._readers.get(schema_id)) is None:
+                if len(self._readers) >= CACHED_MAX:
+                    self._readers.clear()
+                read = self._readers[schema_id] = self._reader(self.codec(schema_id))
+            return read(payload)
+        except (ValueError, OverflowError) as error:
             raise DataError(str(error)) from None
-        read = self._readers.get(schema_id)
-        if read is None:
-            read = self._readers[schema_id] = self._reader(schema_id)
-        return read(payload)
+
+    def round_trip(self, schema: Schema | None, value: Any) -> tuple[Schema | None, Any]:
+        """Return what `from_bytes` would read from the result of `to_bytes`, without a registry."""
+        if schema is None:
+            return None, self.to_bytes("", None, value)
+        write, read = self._local(schema)
+        try:
+            return read(write(value))
+        except (ValueError, OverflowError) as error:
+            raise DataError(str(error)) from None
+
+    def _local_codec(self, schema: Schema) -> tuple[Write, Read]:
+        codec = _parsed("(new)", self.schema_type, {"": self._text(schema, None)})
+        return self._writer(schema, codec, b""), self._reader(codec)
+
+    def _registered(self, subject: str, schema: Schema) -> Write:
+        """Register a schema. A rejection is no fault of one record, so `errors.tolerance` must not skip it."""
+        text = self._text(schema, subject)
+        codec = _parsed("(new)", self.schema_type, {"": text})
+        try:
+            schema_id = self._run(self._registry.schema_id(subject, text, self.schema_type, register=self._register))
+        except DataError as error:
+            changes = list(differences(latest.type, codec.type)) if (latest := self._latest(subject)) else []
+            listed = f" ({'; '.join(changes[:20])})" if changes else ""
+            raise ServiceError(f"the subject {subject} does not accept the schema{listed}: {error}") from None
+        return self._writer(schema, codec, with_id(schema_id, b""))
+
+    def _latest(self, subject: str) -> Codec | None:
+        with suppress(DataError):
+            return self.codec(self._run(self._registry.latest_id(subject)))
+        return None
+
+    def _codec(self, schema_id: SchemaId) -> Codec:
+        kind = self._run(self._registry.schema_type(schema_id))
+        if self.schema_type not in ("", kind):
+            found = FORMAT_NAMES.get(kind, kind)
+            raise DataError(f"the schema with id {schema_id} is {found}: AutoConverter reads all formats")
+        texts = self._run(self._registry.with_references(schema_id, serialized=kind == "PROTOBUF"))
+        return _parsed(schema_id, kind, texts)
 
     def _run(self, operation: Operation[T]) -> T:
         """Run a registry operation. A rejected or unknown schema raises `DataError`, and the rest `ServiceError`."""
@@ -124,11 +183,38 @@ class SchemaConverter:
             is_login = isinstance(error, RequestRejected) and error.status in (401, 403)
             raise ServiceError(f"{error}{'; check basic.auth.user.info or bearer.auth.*' * is_login}") from None
 
-    def _writer(self, schema: Schema) -> Write:
+    def _text(self, schema: Schema, subject: str | None) -> str:
         raise NotImplementedError
 
-    def _reader(self, schema_id: int) -> Read:
-        raise NotImplementedError
+    def _writer(self, schema: Schema, codec: Codec, prefix: bytes) -> Write:
+        write, (_, rename) = codec.writer(prefix), with_allowed_names(schema)
+        return write if rename is same else lambda value: write(rename(value))
+
+    def _reader(self, codec: Any) -> Read:
+        decode, is_json = codec.read, codec.format == "JSON"
+        if codec.format == "AVRO":
+            decode = type(codec)(codec.texts, branches=True).read
+        elif is_json and self.schema_type:  # as in Confluent's converter, only the types are checked
+            decode = partial(from_text, type_=ANY) if codec.has_connect_types else loads
+        forms: dict[str, tuple[Schema | None, Callable[[Any], Any] | None]] = {}  # Protobuf has several messages
+
+        def read(payload: bytes) -> tuple[Schema | None, Any]:
+            value, type_ = decode(payload), codec.type_of(payload)
+            if type_.name not in forms:
+                forms[type_.name] = connect_form(type_, is_json=is_json)
+            schema, convert = forms[type_.name]
+            return schema, value if convert is None else convert(value)
+
+        return read
+
+
+def _parsed(schema_id: SchemaId, kind: str, texts: Mapping[str, str]) -> Codec:
+    try:
+        return codec_of(schema_id, kind, texts)
+    except ValueError as error:
+        raise DataError(str(error)) from None
+    except MissingExtra as error:
+        raise ServiceError(str(error)) from None
 
 
 class AvroConverter(SchemaConverter):
@@ -136,18 +222,10 @@ class AvroConverter(SchemaConverter):
 
     schema_type = "AVRO"
 
-    def _writer(self, schema: Schema) -> Write:
-        from ottla.connect.convert.avro import avro_writer
+    def _text(self, schema: Schema, subject: str | None) -> str:
+        from ottla.connect.convert.avro import to_avro
 
-        schema, rename = with_allowed_names(schema)
-        avro, write = avro_writer(schema)
-        return json.dumps(avro), lambda value: write(rename(value))
-
-    def _reader(self, schema_id: int) -> Read:
-        from ottla.connect.convert.avro import avro_reader
-
-        *referenced, own = map(json.loads, self._run(self._registry.with_references(schema_id)).values())
-        return avro_reader(own, referenced)
+        return json.dumps(to_avro(with_allowed_names(schema)[0]))
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -155,6 +233,7 @@ class JsonSchemaConfig(RegistryConfig):
     object_additional_properties: Annotated[
         bool, Setting("Objects allow other fields. With false, a new optional field is a compatible change.")
     ] = True
+    replace_null_with_default: Annotated[bool, Setting("Write a null as the field's default, if it has one.")] = True
 
 
 class JsonSchemaConverter(SchemaConverter):
@@ -166,23 +245,15 @@ class JsonSchemaConverter(SchemaConverter):
     def __init__(self, config: JsonSchemaConfig, *, is_key: bool = False) -> None:
         super().__init__(config, is_key=is_key)
         self._is_open = config.object_additional_properties
+        self._style = Style(keeps_null=not config.replace_null_with_default)
 
-    def _writer(self, schema: Schema) -> Write:
+    def _text(self, schema: Schema, subject: str | None) -> str:
         from ottla.connect.convert.json_schema import to_json_schema
 
-        encode = encoder(schema)
-        return json.dumps(to_json_schema(schema, is_open=self._is_open)), lambda value: write_json(encode(value))
+        return json.dumps(to_json_schema(schema, is_open=self._is_open))
 
-    def _reader(self, schema_id: int) -> Read:
-        from ottla.connect.convert.json_schema import from_json_schema
-
-        found = json.loads(self._run(self._registry.schema(schema_id)))
-        try:
-            schema = from_json_schema(found)
-        except DataError:  # Connect schemas have no unions and no references
-            schema = None
-        decode = decoder(schema)
-        return lambda data: (schema, decode(read_json(data)))
+    def _writer(self, schema: Schema, codec: Codec, prefix: bytes) -> Write:
+        return writer(schema, self._style, prefix)
 
 
 class ProtobufConverter(SchemaConverter):
@@ -190,14 +261,8 @@ class ProtobufConverter(SchemaConverter):
 
     schema_type = "PROTOBUF"
 
-    def _writer(self, schema: Schema) -> Write:
-        from ottla.connect.convert.protobuf import protobuf_writer
+    def _text(self, schema: Schema, subject: str | None) -> str:
+        from ottla.connect.convert.protobuf import to_protobuf
 
-        schema, rename = with_allowed_names(schema)
-        text, write = protobuf_writer(schema)
-        return text, lambda value: write(rename(value))
-
-    def _reader(self, schema_id: int) -> Read:
-        from ottla.connect.convert.protobuf import protobuf_reader
-
-        return protobuf_reader(self._run(self._registry.with_references(schema_id, serialized=True)))
+        latest: Any = self._latest(subject) if subject else None
+        return to_protobuf(with_allowed_names(schema)[0], latest and latest.message_type((0,)))

@@ -1,59 +1,44 @@
-"""Logical types (decimals, dates and times) and their underlying integers and bytes."""
+"""Connect's own logical types by `_schemas.logical`, with `DataError` for a value that does not fit."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
-from datetime import UTC, date, datetime, timedelta
-from datetime import time as time_of_day
+from datetime import date, datetime, time
 from decimal import Decimal
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 from ottla._schemas import types
+from ottla._schemas.logical import LOGICAL, reader_of, writer_of
 from ottla._schemas.types import SCALE_MAX
 from ottla.connect.api import DataError
 from ottla.connect.schema import DATE_NAME, DECIMAL_NAME, SCALE, TIME_NAME, TIMESTAMP_NAME, Schema
 
-EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
-_EPOCH_DAY: Final = EPOCH.date().toordinal()
-_MS: Final = timedelta(milliseconds=1)
+T = TypeVar("T")
+_CLASSES: Final = {DATE_NAME: date, DECIMAL_NAME: Decimal, TIME_NAME: time, TIMESTAMP_NAME: datetime}
+_EPOCH_DAY: Final = date(1970, 1, 1).toordinal()
 
 
-def timestamp_of(ms: int) -> datetime:
-    """Convert Unix milliseconds to a datetime.
+def _checked(convert: Callable[..., T]) -> Callable[..., T]:
+    def checked(*values: Any) -> T:
+        try:
+            return convert(*values)
+        except ValueError as error:
+            raise DataError(str(error)) from None
 
-    Raises:
-        DataError: The time is outside Python's range, the years 1 to 9999.
-    """
-    try:
-        return EPOCH + timedelta(milliseconds=ms)
-    except OverflowError:
-        raise DataError(f"{ms} ms since 1970 is not a time between the years 1 and 9999") from None
+    return checked
 
 
-def ms_of(moment: datetime) -> int:
-    """Return Unix milliseconds. A naive datetime is treated as UTC."""
-    return ((moment if moment.tzinfo else moment.replace(tzinfo=UTC)) - EPOCH) // _MS
-
-
-def date_of(days: int) -> date:
-    try:
-        return date.fromordinal(_EPOCH_DAY + days)
-    except (ValueError, OverflowError):
-        raise DataError(f"{days} days since 1970 is not a date between the years 1 and 9999") from None
+timestamp_of: Final[Callable[[int], datetime]] = _checked(reader_of(LOGICAL[TIMESTAMP_NAME]))
+date_of: Final[Callable[[int], date]] = _checked(reader_of(LOGICAL[DATE_NAME]))
+time_of: Final[Callable[[int], time]] = _checked(reader_of(LOGICAL[TIME_NAME]))
+ms_of: Final[Callable[[datetime | time], int]] = writer_of(LOGICAL[TIMESTAMP_NAME])
+"""Returns the milliseconds since 1970, or since midnight. A naive value is treated as UTC."""
+decimal_of: Final = _checked(types.decimal_of)
+unscaled: Final = _checked(types.unscaled)
 
 
 def days_of(day: date) -> int:
     return day.toordinal() - _EPOCH_DAY
-
-
-def time_of(ms: int) -> time_of_day:
-    if not 0 <= ms < 86_400_000:
-        raise DataError(f"{ms} ms is not a time of day")
-    return (EPOCH + timedelta(milliseconds=ms)).time()
-
-
-def ms_of_day(value: time_of_day) -> int:
-    return ((value.hour * 60 + value.minute) * 60 + value.second) * 1000 + value.microsecond // 1000
 
 
 def scale_of(schema: Schema) -> int:
@@ -65,38 +50,13 @@ def scale_of(schema: Schema) -> int:
     return scale
 
 
-def decimal_of(data: bytes, scale: int) -> Decimal:
-    """Decode a decimal. `data` is the unscaled number in big-endian two's complement. May raise `DataError`."""
-    try:
-        return types.decimal_of(data, scale)
-    except ValueError as error:
-        raise DataError(str(error)) from None
-
-
-def unscaled(value: Decimal, scale: int) -> bytes:
-    """Encode a decimal as its unscaled number.
-
-    Raises:
-        DataError: The value has more decimal places than `scale`.
-    """
-    try:
-        return types.unscaled(value, scale)
-    except ValueError as error:
-        raise DataError(str(error)) from None
-
-
-def plain_form(schema: Schema) -> tuple[type | tuple[type, ...], Callable[[Any], Any], Callable[[Any], Any]] | None:
+def plain_form(schema: Schema) -> tuple[type, Callable[[Any], Any], Callable[[Any], Any]] | None:
     """Return a logical type's Python type and its conversions to and from the underlying type.
 
     Return None if the schema is not one of Connect's logical types.
     """
-    if schema.name == TIMESTAMP_NAME:
-        return datetime, ms_of, timestamp_of
-    if schema.name == DATE_NAME:
-        return date, days_of, date_of
-    if schema.name == TIME_NAME:
-        return time_of_day, ms_of_day, time_of
-    if schema.name == DECIMAL_NAME:
-        scale = scale_of(schema)
-        return Decimal, lambda value: unscaled(value, scale), lambda data: decimal_of(data, scale)
-    return None
+    if schema.name not in _CLASSES:
+        return None
+    logical, scale = LOGICAL[schema.name], scale_of(schema) if schema.name == DECIMAL_NAME else 0
+    write = days_of if schema.name == DATE_NAME else _checked(writer_of(logical, scale))
+    return _CLASSES[schema.name], write, _checked(reader_of(logical, scale))

@@ -17,7 +17,7 @@ def _allowed(name: str) -> str:
     return re.sub(r"[^A-Za-z0-9_]|^(?=\d|$)", "_", name)
 
 
-def _same(value: Any) -> Any:
+def same(value: Any) -> Any:
     return value
 
 
@@ -37,14 +37,14 @@ def with_allowed_names(schema: Schema) -> tuple[Schema, Rename]:
                 return value and {key: inner(part) for key, part in value.items()}
             return value and [inner(part) for part in value]
 
-        return replace(schema, element=element), _same if inner is _same else rename_elements
+        return replace(schema, element=element), same if inner is same else rename_elements
     if schema.type is not SchemaType.STRUCT:
-        return schema, _same
+        return schema, same
     parts = {_allowed(field.name): (field.name, *with_allowed_names(field.schema)) for field in schema.fields}
     if lost := schema.field_schemas.keys() - {old for old, _, _ in parts.values()}:
         raise DataError(f"two fields would be called {_allowed(min(lost))}: rename one with the transform ReplaceField")
     name = schema.name and ".".join(map(_allowed, schema.name.split(".")))
     made = replace(schema, name=name, fields=tuple(Field(new, part) for new, (_, part, _) in parts.items()))
-    if all(new == old and inner is _same for new, (old, _, inner) in parts.items()):
-        return made, _same
+    if all(new == old and inner is same for new, (old, _, inner) in parts.items()):
+        return made, same
     return made, lambda value: value and {new: inner(value.get(old)) for new, (old, _, inner) in parts.items()}

@@ -1,75 +1,122 @@
-"""Connect schemas for the types that the serdes and SQL read, so that a table gets the same columns as a query.
+"""The translation between Connect's schemas, which plugins see, and `Type`, which codecs and columns follow.
 
-Connect has no unions and no microseconds. A union becomes JSON text, and a time gets one of Debezium's logical types.
+What Connect lacks is written as in Confluent's converters or in Debezium: a union is a struct with a field for each
+branch, an untyped value is JSON text, and a local time is a number. A schema that was made from a type also remembers
+it, so that a sink gets field numbers, aliases and symbols back.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Iterator, Mapping
+from contextlib import suppress
 from dataclasses import replace
-from datetime import UTC, datetime, time, timedelta
 from decimal import Decimal
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 import msgspec
+from msgspec import UNSET
 
 from ottla._schemas import types
-from ottla._schemas.types import ANY, Kind, Type
-from ottla._schemas.values import EPOCH, Convert, Converter, is_json_column, to_text
+from ottla._schemas.logical import LOGICAL, logical_type, reader_of, writer_of
+from ottla._schemas.resolution import BRANCH, has_columns, is_tagged, row_type
+from ottla._schemas.types import ANY, MS, US, Kind, Type, annotated, branch_names
+from ottla._schemas.values import Convert, Converter, to_json
 from ottla.connect.schema import (
-    BOOLEAN,
-    BYTES,
     DATE,
     DECIMAL,
-    FLOAT32,
-    FLOAT64,
-    INT32,
     INT64,
+    PRECISION,
+    SCALE,
     STRING,
     TIME,
     TIMESTAMP,
+    UNIT,
+    Field,
     Schema,
-    array,
-    map_of,
-    struct,
+    SchemaType,
 )
 
+UNION: Final = "io.confluent.connect.avro.Union"
 Form = tuple[Schema, Convert | None]
 """A schema, and the function that converts a non-null value to it, if it needs one."""
+T = TypeVar("T", Schema, Field)
 
-
-def _microseconds(value: datetime | time) -> int:
-    moment = datetime.combine(EPOCH.date(), value) if isinstance(value, time) else value
-    return (moment.replace(tzinfo=UTC) - EPOCH) // timedelta(microseconds=1)
-
-
-def _zoned(moment: datetime) -> str:
-    return moment.astimezone(UTC).isoformat().replace("+00:00", "Z")
-
-
-_PLAIN: Final[Mapping[Kind, Schema]] = {
-    "boolean": BOOLEAN,
-    "bytes": BYTES,
-    "double": FLOAT64,
-    "enum": STRING,
-    "float": FLOAT32,
-    "int": INT32,
-    "long": INT64,
-    "string": STRING,
+_KINDS: Final[Mapping[SchemaType, Kind]] = {
+    SchemaType.INT8: "int",
+    SchemaType.INT16: "int",
+    SchemaType.INT32: "int",
+    SchemaType.INT64: "long",
+    SchemaType.FLOAT32: "float",
+    SchemaType.FLOAT64: "double",
+    SchemaType.BOOLEAN: "boolean",
+    SchemaType.STRING: "string",
+    SchemaType.BYTES: "bytes",
+    SchemaType.ARRAY: "array",
+    SchemaType.MAP: "map",
+    SchemaType.STRUCT: "record",
 }
-_LOGICAL: Final[Mapping[Kind, Form]] = {
-    "date": (DATE, None),
-    "local-timestamp": (replace(INT64, name="io.debezium.time.MicroTimestamp"), _microseconds),
-    "time": (replace(INT64, name="io.debezium.time.MicroTime"), _microseconds),
-    "timestamp": (replace(STRING, name="io.debezium.time.ZonedTimestamp"), _zoned),
-    "unsigned": (DECIMAL(0), Decimal),
-    "uuid": (STRING, str),
+_SCHEMA_TYPES: Final = {kind: found for found, kind in _KINDS.items()}
+_WRITTEN: Final = {
+    "int8": SchemaType.INT8,
+    "int16": SchemaType.INT16,
+    "int32": SchemaType.INT32,
+    "float32": SchemaType.FLOAT32,
 }
-_MILLISECONDS: Final = {("time", TIME.name): TIME, ("timestamp", TIMESTAMP.name): TIMESTAMP}
+_NAMES: Final[Mapping[Kind, str]] = {"json": "io.debezium.data.Json", "uuid": "io.debezium.data.Uuid"}
+_LOCAL: Final = {MS: "io.debezium.time.Timestamp", US: "io.debezium.time.MicroTimestamp"}
+_UNDECLARED_SCALE: Final = 18
+"""The scale for the writers that need one, if each decimal has its own."""
+_ORIGIN: Final = "_origin"
+"""The attribute with the type of a schema or a field. `dataclasses.replace` does not copy it."""
 
 
-def connect_form(type_: Type, *, is_json: bool) -> tuple[Schema | None, Convert]:
-    """Return the schema for a codec's type, and the conversion of the values that it reads.
+def to_type(schema: Schema | None) -> Type:
+    """Return the type of a schema's values. It is cached."""
+    if schema is None:
+        return ANY
+    if _ORIGIN not in vars(schema):
+        _from(schema, _type(schema))
+    found: Type = vars(schema)[_ORIGIN]
+    return found
+
+
+def _from(made: T, origin: Type | types.Field) -> T:
+    vars(made)[_ORIGIN] = origin
+    return made
+
+
+def _type(schema: Schema) -> Type:
+    kind = _KINDS[schema.type]
+    if schema.name == UNION:
+        parts = tuple(msgspec.structs.replace(to_type(field.schema), nullable=False) for field in schema.fields)
+        return Type("union", schema.optional, parts=parts, wire="union")
+    found = Type(
+        kind,
+        schema.optional,
+        name=(schema.name or "") if kind == "record" else "",
+        fields=tuple(map(_typed_field, schema.fields)),
+        parts=(to_type(schema.element),) if kind in ("array", "map") else (),
+        key=None if schema.key in (None, STRING) else to_type(schema.key),
+    )
+    narrow = schema.type.value if schema.type in (SchemaType.INT8, SchemaType.INT16) else None
+    details = {"connect.type": narrow, "connect.version": schema.version, "connect.doc": schema.doc}
+    found = logical_type(annotated(found, schema.name, dict(schema.parameters), details))
+    return msgspec.structs.replace(found, unit_ns=US) if schema.parameters.get(UNIT) == "us" else found
+
+
+def _typed_field(field: Field) -> types.Field:
+    default = field.schema.default
+    default = msgspec.to_builtins(default) if default is not None else None if field.schema.optional else UNSET
+    return vars(field).get(_ORIGIN) or types.Field(field.name, to_type(field.schema), default)
+
+
+def to_schema(type_: Type) -> Schema | None:
+    """Return the schema for a type, or None if it allows any value."""
+    return None if type_.kind == "any" else _form(type_, False)[0]
+
+
+def connect_form(type_: Type, *, is_json: bool) -> tuple[Schema | None, Convert | None]:
+    """Return the schema for a codec's type, and the conversion of the values that it reads, if they need one.
 
     Args:
         type_: The type. A union of records, as in a topic with several kinds of event, has the fields of all of them.
@@ -78,64 +125,100 @@ def connect_form(type_: Type, *, is_json: bool) -> tuple[Schema | None, Convert]
     The conversion raises `ValueError` or `OverflowError` for a value that does not fit.
     """
     if type_.kind == "any":
-        return None, lambda value: value
-    if type_.kind == "union" and all(part.kind == "record" for part in type_.parts):
-        type_, is_json = _merged(type_), True
-    schema, convert = _record(type_, is_json) if type_.kind == "record" else _form(type_, is_json)
-    return schema, _nullable(convert)
-
-
-def _merged(union: Type) -> Type:
-    found: dict[str, Type] = {}
-    for field in (field for part in union.parts for field in part.fields):
-        type_ = Type("string") if field.type.kind == "enum" else field.type
-        type_ = msgspec.structs.replace(type_, nullable=True)
-        found[field.name] = type_ if found.get(field.name, type_) == type_ else ANY
-    return Type("record", union.nullable, fields=tuple(types.Field(*entry) for entry in found.items()))
+        return None, None
+    if type_.kind != "union" or not has_columns(type_):
+        schema, convert = _form(type_, is_json)
+        return schema, convert and _nullable(convert)
+    (schema, convert), names = _form(row_type(type_), is_json), _branches(type_)
+    blank, finish = dict.fromkeys(schema.field_schemas), _nullable(convert)
+    if not is_tagged(type_):
+        return schema, finish
+    return schema, _nullable(lambda value: finish(blank | {BRANCH: names[value[0]]} | value[1]))
 
 
 def _nullable(convert: Convert | None) -> Convert:
     return lambda value: value if value is None or convert is None else convert(value)
 
 
+def _branches(union: Type) -> dict[str, str]:
+    """Return the name of each branch's field, by the name that a codec gives the branch."""
+    return dict(zip((part.name or part.wire or part.kind for part in union.parts), branch_names(union), strict=True))
+
+
 def _form(type_: Type, is_json: bool) -> Form:
-    if is_json_column(type_) and type_.kind != "decimal":
-        return replace(STRING, optional=True), _text
-    if type_.kind == "record":
+    schema, convert = _bare_form(type_, is_json)
+    details = dict(type_.connect_details)
+    made = replace(
+        schema,
+        type=_WRITTEN.get(details.get("connect.type", ""), schema.type) if not schema.name else schema.type,
+        optional=type_.nullable,
+        name=schema.name or type_.connect_name or None,
+        version=details.get("connect.version", schema.version),
+        doc=details.get("connect.doc"),
+        parameters={**dict(type_.connect_parameters), **schema.parameters},
+    )
+    return _from(made, type_), convert
+
+
+def _bare_form(type_: Type, is_json: bool) -> Form:
+    kind, logical = type_.kind, LOGICAL.get(type_.connect_name)
+    if logical and type_.connect_name.startswith("io.debezium."):
+        kind = logical.base if kind == logical.kind else kind  # a plugin gets Debezium's types as they are stored
+    elif logical and (meant := logical_type(type_)).kind != kind:
+        return _scalar(meant)[0], reader_of(logical, meant.scale)
+    if kind == "record":
         return _record(type_, is_json)
-    schema, convert = _collection(type_, is_json) if type_.parts else _scalar(type_, is_json)
-    name, parameters = schema.name or type_.connect_name or None, dict(type_.connect_parameters)
-    return replace(schema, optional=type_.nullable, name=name, parameters={**parameters, **schema.parameters}), convert
-
-
-def _text(value: Any) -> str:
-    return to_text(value).decode()
-
-
-def _collection(type_: Type, is_json: bool) -> Form:
-    schema, convert = _form(type_.parts[0], is_json)
-    element = _nullable(convert)
-    if type_.kind == "map":
-        return map_of(STRING, schema), lambda entries: {_text(key): element(part) for key, part in entries.items()}
-    return array(schema), None if convert is None else lambda values: list(map(element, values))
-
-
-def _scalar(type_: Type, is_json: bool) -> Form:
-    schema, convert = _LOGICAL.get(type_.kind) or (_PLAIN.get(type_.kind) or DECIMAL(type_.scale), None)
-    if (connect_schema := _MILLISECONDS.get((type_.kind, type_.connect_name))) is not None:
-        schema, convert = connect_schema, None
-    if not is_json or type_.kind in ("boolean", "enum", "string", "uuid"):
+    if is_tagged(type_):
+        return _union(type_)
+    if kind in ("any", "recursion", "union"):
+        return replace(STRING, name=_NAMES["json"]), lambda value: to_json(_untagged(value)).decode()
+    if kind in ("array", "map"):
+        schema, convert = _form(type_.parts[0], is_json)
+        key, element = None if kind == "array" else _form(type_.key or Type("string"), False)[0], _nullable(convert)
+        made = Schema(_SCHEMA_TYPES[kind], key=key, element=schema)
+        if kind == "map":
+            return made, convert and (lambda entries: {name: element(part) for name, part in entries.items()})
+        return made, convert and (lambda values: list(map(element, values)))
+    schema, convert = (Schema(_SCHEMA_TYPES[kind]), None) if kind in _SCHEMA_TYPES else _scalar(type_)
+    if not is_json or kind in ("enum", "uuid"):
         return schema, convert
     parse, finish = Converter(type_), _nullable(convert)
     return schema, lambda value: finish(parse(value))
 
 
+def _scalar(type_: Type) -> Form:
+    """Return the form of a kind that is not one of Connect's physical types."""
+    match type_.kind:
+        case "date":
+            return DATE, None
+        case "time" | "timestamp":
+            schema = TIME if type_.kind == "time" else TIMESTAMP
+            is_ms = type_.unit_ns == MS and (type_.connect_name in LOGICAL or type_.wire in ("int", "long"))
+            return schema if is_ms else replace(schema, parameters={UNIT: "us"}), None
+        case "local-timestamp":
+            name = _LOCAL[MS if type_.unit_ns == MS and type_.wire == "long" else US]
+            return replace(INT64, name=name), writer_of(LOGICAL[name])
+        case "decimal":
+            parameters = {SCALE: str(type_.scale if type_.precision else _UNDECLARED_SCALE)}
+            if type_.precision != 38 and type_.connect_name not in LOGICAL:
+                parameters[PRECISION] = str(type_.precision)
+            return replace(DECIMAL(0), parameters=parameters), None
+        case "unsigned":
+            return replace(DECIMAL(0), parameters={SCALE: "0", PRECISION: "20"}), Decimal
+    return replace(STRING, name=_NAMES.get(type_.kind)), str if type_.kind == "uuid" else None
+
+
 def _record(type_: Type, is_json: bool) -> Form:
-    fields: dict[str, Schema] = {}
-    converts: dict[str, Callable[[Any], Any]] = {}
+    fields, converts = list[Field](), dict[str, Convert]()
     for field in type_.fields:
         schema, convert = _form(field.type, is_json)
-        fields[field.name] = replace(schema, optional=True) if is_json else schema
+        if is_json:
+            schema = _from(replace(schema, optional=True), field.type)
+        elif field.default not in (UNSET, None) and not field.number:  # Protobuf's zero is no declared default
+            with suppress(ValueError, TypeError, LookupError):  # registries accept invalid defaults
+                default = _default(field.default, field.type, schema, convert)
+                schema = _from(replace(schema, default=default), field.type)
+        fields.append(_from(Field(field.name, schema), field))
         if convert is not None or is_json:
             converts[field.name] = _nullable(convert)
 
@@ -143,5 +226,88 @@ def _record(type_: Type, is_json: bool) -> Form:
         converted = {name: each(row.get(name)) for name, each in converts.items()}
         return converted if is_json else row | converted
 
-    made = replace(struct(fields, name=type_.connect_name or type_.name or None), optional=type_.nullable)
+    name = None if is_json or type_.name.startswith("io.confluent.connect.avro.ConnectDefault") else type_.name
+    made = Schema(SchemaType.STRUCT, name=type_.connect_name or name or None, fields=tuple(fields))
     return made, convert_row if converts else None
+
+
+def _default(value: Any, type_: Type, schema: Schema, convert: Convert | None) -> Any:
+    """Convert a default from the form of JSON input."""
+    if type_.connect_name.startswith("io.debezium.") and schema.type is not SchemaType.BYTES:
+        return value
+    return None if type_.kind in ("any", "recursion", "union") else _nullable(convert)(Converter(type_)(value))
+
+
+def _union(type_: Type) -> Form:
+    forms, names = [_form(part, False) for part in type_.parts], _branches(type_)
+    converts = {name: _nullable(convert) for name, (_, convert) in zip(names, forms, strict=True)}
+    fields = [
+        Field(name, _from(replace(schema, optional=True), part))
+        for name, (schema, _), part in zip(names.values(), forms, type_.parts, strict=True)
+    ]
+    blank = dict.fromkeys(names.values())
+    made = Schema(SchemaType.STRUCT, name=UNION, fields=tuple(fields))
+    return made, lambda value: blank | {names[value[0]]: converts[value[0]](value[1])}
+
+
+def _untagged(value: Any) -> Any:
+    """Write the unions in a value as JSON has them: a record under its name, and any other value alone."""
+    if type(value) is tuple:
+        inner = _untagged(value[1])
+        return {value[0].rpartition(".")[2]: inner} if isinstance(inner, dict) and value[0] != "map" else inner
+    if isinstance(value, dict):
+        return {name: _untagged(part) for name, part in value.items()}
+    return list(map(_untagged, value)) if isinstance(value, list) else value
+
+
+def differences(old: Type, new: Type, path: str = "") -> Iterator[str]:
+    """Describe the changed fields of a new version of a type, for an error message."""
+    if old.kind == new.kind == "record":
+        before = {field.name: field for field in old.fields}
+        for field in new.fields:
+            name = path + field.name
+            if (earlier := before.pop(field.name, None)) is None:
+                is_required = not field.type.nullable and field.default is UNSET
+                yield f"the field {name!r} is new" + ", and has neither a default nor null" * is_required
+            elif earlier.number != field.number:
+                yield f"the field {name!r} has another number"
+            else:
+                yield from differences(earlier.type, field.type, name + ".")
+        yield from (f"the field {path + name!r} was removed" for name in before)
+    elif old.kind == new.kind in ("array", "map"):
+        yield from differences(old.parts[0], new.parts[0], path)
+    elif (was := _described(old)) != (now := _described(new)):
+        yield f"{f'the field {path[:-1]!r}' if path else 'the type'} was {was}, and is now {now}"
+
+
+def _described(type_: Type) -> str:
+    size = f"({type_.precision}, {type_.scale})" if type_.kind == "decimal" else ""
+    return f"{'optional ' * type_.nullable}{type_.kind}{size}"
+
+
+def typed_values(schema: Schema | None) -> Convert | None:
+    """Return the conversion of a schema's values to those of `to_type`, or None if they need none.
+
+    A union becomes `(branch name, value)`, and the text of an untyped value is parsed. Debezium's types stay as they
+    are stored, since a `datetime` cannot hold all of them.
+    """
+    if schema is None:
+        return None
+    type_ = to_type(schema)
+    if schema.element is not None:
+        if (convert := typed_values(schema.element)) is None:
+            return None
+        if schema.type is SchemaType.MAP:
+            return _nullable(lambda entries: {key: convert(part) for key, part in entries.items()})
+        return _nullable(lambda values: list(map(convert, values)))
+    if not schema.fields:
+        is_text = type_.kind in ("any", "recursion", "union")
+        return _nullable(msgspec.json.decode) if is_text else _nullable(int) if type_.kind == "unsigned" else None
+    converts = {field.name: typed_values(field.schema) for field in schema.fields}
+    if type_.kind == "union":
+        branches = list(zip(converts, branch_names(type_), map(_nullable, converts.values()), strict=True))
+        return _nullable(
+            lambda row: next(((name, each(row[f])) for f, name, each in branches if row.get(f) is not None), None)
+        )
+    needed = {name: each for name, each in converts.items() if each is not None}
+    return _nullable(lambda row: row | {name: each(row.get(name)) for name, each in needed.items()}) if needed else None

@@ -14,7 +14,7 @@ from decimal import Decimal
 from typing import Annotated, Any, Final
 
 from ottla.connect.api import ConnectRecord, DataError, Setting
-from ottla.connect.convert.logical import days_of, ms_of, ms_of_day
+from ottla.connect.convert.logical import days_of, ms_of
 from ottla.connect.convert.text import header_text, text_of, to_float32
 from ottla.connect.schema import (
     BOOLEAN,
@@ -125,12 +125,10 @@ def cast(value: Any, target: str) -> Any:
         return None
     if target == "string":
         return _to_text(value)
-    if isinstance(value, datetime):
+    if isinstance(value, datetime | time_of_day):
         value = ms_of(value)
     elif isinstance(value, date):
         value = days_of(value)
-    elif isinstance(value, time_of_day):
-        value = ms_of_day(value)
     if target == "boolean":
         if isinstance(value, str):
             return value.lower() == "true"

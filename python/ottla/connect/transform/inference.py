@@ -6,6 +6,7 @@ from datetime import datetime
 from functools import lru_cache
 from typing import Any, Final
 
+from ottla._schemas.values import EXACT_MAX
 from ottla.connect.schema import (
     BOOLEAN,
     BYTES,
@@ -55,6 +56,8 @@ def _schema(values: list[Any], name: str | None) -> Schema:
     if values and all(isinstance(value, list) for value in values):
         return optional(array(_schema([element for value in values for element in value], name)))
     found = {_scalar(value) for value in values} or {STRING}
+    if FLOAT64 in found and any(isinstance(value, int) and abs(value) > EXACT_MAX for value in values):
+        raise TypeError(name)  # a double would round it
     if len(found) > 1 and not all(schema.type in _WIDTHS and schema.name is None for schema in found):
         raise TypeError(name)
     return optional(max(found, key=lambda schema: _WIDTHS.index(schema.type) if len(found) > 1 else 0))

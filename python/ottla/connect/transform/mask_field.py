@@ -9,8 +9,8 @@ from datetime import time as time_of_day
 from decimal import Decimal
 from typing import Annotated, Any, Final
 
+from ottla._schemas.logical import EPOCH
 from ottla.connect.api import ConnectRecord, DataError, Setting
-from ottla.connect.convert.logical import EPOCH
 from ottla.connect.schema import Schema, SchemaType
 from ottla.connect.transform import KeepNulls, PartTransform, copied, need_map, need_struct
 

@@ -8,8 +8,9 @@ from datetime import UTC, date, datetime
 from datetime import time as time_of_day
 from typing import Annotated, Any, Final
 
+from ottla._schemas.logical import EPOCH
 from ottla.connect.api import ConnectRecord, DataError, Setting
-from ottla.connect.convert.logical import EPOCH, ms_of, timestamp_of
+from ottla.connect.convert.logical import ms_of, timestamp_of
 from ottla.connect.schema import (
     DATE,
     INT64,
