@@ -5,16 +5,14 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any, Literal, TypeAlias
+from typing import Any, Literal, TypeAlias
 
 from ottla.client.lowlevel import partition_for
+from ottla.streams.key_partitions import WritersPlacement
 from ottla.streams.operators.node import Node
 from ottla.streams.records import RecordMetadata
 from ottla.streams.serdes import Serde
 from ottla.streams.timestamps import TimestampExtractor
-
-if TYPE_CHECKING:
-    from ottla.streams.placement import WritersPlacement
 
 TopicExtractor: TypeAlias = Callable[[Any, Any, RecordMetadata], str]
 """Called as `(key, value, metadata)`. Returns the topic to write to. Kafka's `TopicNameExtractor`."""

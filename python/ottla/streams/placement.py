@@ -15,22 +15,18 @@ from __future__ import annotations
 import copy
 from collections.abc import Callable, Iterable
 from dataclasses import replace
-from functools import cached_property, partial
+from functools import partial
 from typing import Any, Final
 
-from ottla._schemas.framing import split_id, with_id
-from ottla._schemas.keys import identity
-from ottla._schemas.subjects import subject_for
-from ottla.client.lowlevel import partition_for
 from ottla.streams import serdes
 from ottla.streams.config import StreamsConfig
-from ottla.streams.errors import KeyIdentityError
+from ottla.streams.key_partitions import Placement, WritersPlacement
 from ottla.streams.node_specs import NodeSpec, ProcessorSpec, SinkSpec, SourceSpec
 from ottla.streams.operators import aggregate, foreign_key, table, table_join
 from ottla.streams.operators.newest_writer import NewestWriter
 from ottla.streams.processor import UserNode
 from ottla.streams.records import Record
-from ottla.streams.schema_keys import SchemaKeySerde, as_written_by, for_topic, registry_of
+from ottla.streams.schema_keys import SchemaKeySerde, registry_of
 from ottla.streams.serdes import Serde
 from ottla.streams.stores.builders import key_value_store
 from ottla.streams.topology import Topology, united
@@ -38,103 +34,6 @@ from ottla.streams.topology import Topology, united
 BY_KEY: Final = "-by-key-repartition"
 """The end of the name of the topic through which a table is repartitioned."""
 _TIMELESS: Final = frozenset(module.__name__ for module in (aggregate, foreign_key, table, table_join))
-_NEXT_STEP: Final = (
-    "Run `ottla streams reset`, and repartition each input of this join or aggregation: a stream with `.repartition()`,"
-    ' and a table as in "Keys with a schema" in docs/streams.md'
-)
-
-
-class Placement:
-    """Partitions keys by their identity. It is a `Partitioner`."""
-
-    is_known = True
-    """Whether `partition` is enforced for every record."""
-
-    def partition(self, key: Any, partitions: int) -> int:
-        return partition_for(identity(key), partitions)
-
-    def __call__(self, topic: str, key: Any, value: Any, partitions: int) -> list[int] | None:
-        return None if key is None else [self.partition(key, partitions)]
-
-
-class WritersPlacement(Placement):
-    """Partitions keys as the writer of `topic` does: with the latest schema of its subject, or else with `serde`'s."""
-
-    def __init__(self, topic: str, serde: Serde[Any], own_topic: str, *, is_known: bool) -> None:
-        self._topic, self._serde, self.is_known = topic, serde, is_known
-        self._write = for_topic(serde, own_topic, is_key=True).serialize
-        self._first: tuple[int, str] | None = None
-
-    @cached_property
-    def _writer(self) -> tuple[int, Any] | None:
-        if (serializer := registry_of(self._serde)) is None or isinstance(self._serde, serdes.WindowedSerde):
-            return None
-        schema_id = serializer.schemas.latest_id(subject_for(self._topic, is_key=True))
-        return None if schema_id is None else (schema_id, serializer.schemas.codec(schema_id))
-
-    def partition(self, key: Any, partitions: int) -> int:
-        data = self._write(key)
-        if (writer := self._writer) is None:
-            if self.is_known and registry_of(self._serde):
-                self.check_schema(_number(data), self._topic)
-        elif writer[0] != _number(data):
-            try:
-                data = with_id(writer[0], as_written_by(writer[1], key, data))
-            except ValueError:
-                data = identity(key)  # the topic cannot have this key
-        return partition_for(data, partitions)
-
-    def check_partition(self, key: Any, topic: str, partition: int, partitions: int) -> None:
-        """Raise KeyIdentityError unless an input record is where the other records of its key are sent."""
-        if self._writer is not None:
-            self.check_schema(self._writer[0], topic)
-        if (expected := self.partition(key, partitions)) != partition:
-            how = "the serde's own schema" if self._writer is None else f"the schema with id {self._writer[0]}"
-            raise KeyIdentityError(
-                f"the key {key!r} is in partition {partition} of {topic}, but is looked for in partition {expected}, "
-                f"the murmur2 hash of its bytes in {self._topic} with {how}. Its writer uses another schema id or "
-                f"another partitioner. {_NEXT_STEP}"
-            )
-
-    @property
-    def schema_id(self) -> int | None:
-        """The id by which the keys so far are partitioned. Tasks commit it, since it may change before a restart."""
-        return None if self._first is None else self._first[0]
-
-    def check_schema(self, number: int, topic: str) -> None:
-        """Raise KeyIdentityError unless all keys so far have this schema id, and so has the writer, if that counts."""
-        if self._first is None and self.is_known and self._writer is not None:
-            self._first = self._writer[0], f"the latest version of {subject_for(self._topic, is_key=True)}"
-        first_number, first_topic = self._first = self._first or (number, topic)
-        if number != first_number:
-            raise KeyIdentityError(
-                f"keys of {first_topic} have the schema id {first_number}, and keys of {topic} have {number}. The id "
-                f"is part of a key's hash, so equal keys are in different partitions. {_NEXT_STEP}"
-            )
-
-
-class PlacedKeys:
-    """Deserializes the keys of one input partition, and checks them against a `WritersPlacement`."""
-
-    def __init__(
-        self, placement: WritersPlacement, read: Callable[[bytes], Any], topic: str, partition: int, partitions: int
-    ) -> None:
-        self._placement, self._read, self._place = placement, read, (topic, partition, partitions)
-        self._prefix = b""
-
-    def deserialize(self, data: bytes) -> Any:
-        key = self._read(data)
-        if self._placement.is_known:
-            self._placement.check_partition(key, *self._place)
-        elif not (self._prefix and data.startswith(self._prefix)):
-            self._placement.check_schema(_number(data), self._place[0])
-            self._prefix = data[: len(data) - len(split_id(data)[1])]
-        return key
-
-
-def _number(data: bytes) -> int:
-    """The schema id of a key, or a part of it if it is a GUID."""
-    return int.from_bytes(data[1:5])
 
 
 def placed(topology: Topology, config: StreamsConfig) -> Topology:

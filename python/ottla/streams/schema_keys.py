@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, replace
 from functools import cached_property, partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Protocol
 
 from msgspec import UNSET
 
@@ -18,8 +18,18 @@ from ottla.streams.serdes import Serde, WindowedSerde
 
 if TYPE_CHECKING:
     from ottla._schemas.codec import Codec
+    from ottla._schemas.lookup import Schemas
     from ottla._schemas.types import Type
-    from ottla.client._registry_serdes import Serializer
+
+
+class Serializer(Protocol):
+    """The `serialize` of a serde with a schema registry."""
+
+    schemas: Schemas
+    subject: str | None
+    """The subject that the user has given."""
+
+    def schema_id(self, subject: str) -> int: ...
 
 
 def registry_of(serde: Serde[Any]) -> Serializer | None:

@@ -8,11 +8,12 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, Final, TypeAlias
+from typing import Any, Final, TypeAlias
 
 from ottla.streams.config import StreamsConfig
 from ottla.streams.describe import describe
 from ottla.streams.errors import TopologyError
+from ottla.streams.key_partitions import Placement
 from ottla.streams.node_specs import (
     NodeSpec,
     OffsetReset,
@@ -27,9 +28,6 @@ from ottla.streams.processor import FixedKeyProcessor, Processor, UserNode
 from ottla.streams.serdes import Serde
 from ottla.streams.stores.builders import StoreBuilder
 from ottla.streams.timestamps import TimestampExtractor
-
-if TYPE_CHECKING:
-    from ottla.streams.placement import Placement
 
 ProcessorSupplier: TypeAlias = Callable[[], Processor[Any, Any, Any, Any]]
 

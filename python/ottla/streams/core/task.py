@@ -28,11 +28,11 @@ from ottla.streams.core.punctuation import Punctuator, punctuate
 from ottla.streams.core.sink import SinkNode
 from ottla.streams.core.state_manager import StateManager
 from ottla.streams.errors import StreamsError
+from ottla.streams.key_partitions import PlacedKeys, WritersPlacement
 from ottla.streams.node_specs import ProcessorSpec, SourceSpec
 from ottla.streams.operators.aggregate import StreamAggregate, StreamReduce, TableAggregate
 from ottla.streams.operators.batched import BufferingNode, MapBatches
 from ottla.streams.operators.node import Node
-from ottla.streams.placement import PlacedKeys, WritersPlacement
 from ottla.streams.records import NO_HEADERS, NO_TIMESTAMP, InputRecord, SourceRecord
 from ottla.streams.schema_keys import whole_keys
 from ottla.streams.stores.cache import CacheBudget
