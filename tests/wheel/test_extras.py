@@ -73,7 +73,7 @@ EXTRAS = {
     "registry": Extra("registry", "ottla registry --port 0 -b {servers}", "/subjects"),
     "s3": Extra("connect.connectors.files.s3 _objects.cloud", connector("S3Sink", "").command),
     "schemas": Extra(
-        "_schemas.json_codec _schemas.protobuf_codec",
+        "_schemas.json_codec _schemas.protobuf_codec _schemas.protobuf_plans",
         python("from ottla.client import serializers; serializers.registered('http://r')"),
     ),
     "snapshots": Extra(

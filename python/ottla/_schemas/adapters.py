@@ -5,7 +5,7 @@ An adapter is derived once for each writer's schema, and touches only the fields
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from datetime import timedelta
 from functools import partial
 from typing import Any, Final
@@ -27,11 +27,13 @@ _PROMOTIONS: Final[Mapping[tuple[str, str], Convert]] = {
 }
 """Avro and Protobuf store both alike."""
 _DURATION_UNITS_NS: Final = {"io.debezium.time.MicroDuration": US, "io.debezium.time.NanoDuration": 1}
+Numbers = Callable[[str], Mapping[str, int]]
+"""Returns the numbers of a Protobuf message's fields by each name that they have had in the registry."""
 
 
-def adapter_of(written: Type, model: Model, format: str) -> Convert | None:
+def adapter_of(written: Type, model: Model, format: str, numbers: Numbers) -> Convert | None:
     """Return the conversion for the values of a writer's type, or None if they need none. It raises `ValueError`."""
-    convert = _Adapters(model, format).of(written, model.type)
+    convert = _Adapters(model, format, numbers).of(written, model.type)
     return convert and partial(_within, "", convert)
 
 
@@ -49,8 +51,8 @@ def _then(first: Convert | None, second: Convert | None) -> Convert | None:
 
 
 class _Adapters:
-    def __init__(self, model: Model, format: str) -> None:
-        self._model, self._format = model, format
+    def __init__(self, model: Model, format: str, numbers: Numbers) -> None:
+        self._model, self._format, self._numbers = model, format, numbers
         self._written: dict[str, Type] = {}
         self._wanted: dict[str, Type] = {}
         self._records: dict[tuple[str, str], Convert | None] = {}
@@ -95,7 +97,7 @@ class _Adapters:
     def _record(self, written: Type, wanted: Type) -> Convert | None:
         self._written[written.name], self._wanted[wanted.name] = written, wanted
         by_name = {field.name: field for field in written.fields}
-        renamed = _renamed(written, wanted) if self._format == "PROTOBUF" else {}
+        renamed = _renamed(written, wanted, self._numbers) if self._format == "PROTOBUF" else {}
         steps = []
         for field in wanted.fields:
             if (source := by_name.get(field.name) or renamed.get(field.name)) is not None:
@@ -162,21 +164,30 @@ class _Adapters:
         return None
 
 
-def _renamed(written: Type, wanted: Type) -> dict[str, Field]:
+def _renamed(written: Type, wanted: Type, registered: Numbers) -> dict[str, Field]:
     """Return the message's fields that a class has under another name, by that name.
 
-    A class numbers its fields in order. One that has a field of the message at another number is no version of it, but
-    a selection of its fields, and only names count.
+    A name has the number that it has in another version of the message. Otherwise a class numbers its fields in order,
+    unless it has a field of the message at another number: it is then a selection of the fields, and only names count.
     """
-    numbers = {field.name: number for number, field in enumerate(wanted.fields, 1)}
-    if any(numbers.get(field.name, field.number) != field.number for field in written.fields):
+    positions = {field.name: number for number, field in enumerate(wanted.fields, 1)}
+    left = {field.number: field for field in written.fields if field.name not in positions}
+    names = {field.name for field in written.fields}
+    missing = [field for field in wanted.fields if field.name not in names]
+    if not (left and missing):
         return {}
-    left = {field.number: field for field in written.fields if field.name not in numbers}
+    numbers, own = dict(registered(written.name)), {field.name: field.number for field in written.fields}
+    if all((numbers | own).get(name, position) == position for name, position in positions.items()):
+        numbers = positions
     return {
         field.name: old
-        for number, field in enumerate(wanted.fields, 1)
-        if (old := left.get(number)) and _family(logical_type(old.type)) == _family(field.type)
+        for field in missing
+        if (old := left.pop(numbers.get(field.name, 0), None)) and _is_compatible(old.type, field.type)
     }
+
+
+def _is_compatible(written: Type, wanted: Type) -> bool:
+    return _family(wanted) in (_family(written), _family(logical_type(written)))
 
 
 def _family(type_: Type) -> str:

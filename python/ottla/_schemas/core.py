@@ -116,6 +116,18 @@ class Registry:
                 ids.append(int(found["id"]))
         return [*ids, int(latest["id"])]
 
+    def subjects_of(self, schema_id: SchemaId) -> Operation[list[str]]:
+        """Return the subjects that have a schema as a version. Not cached."""
+        if isinstance(schema_id, int):
+            return list(map(str, (yield from self._request(self._id_path(schema_id, "/subjects"), None, list))))
+        subjects: list[str] = []
+        for one in (yield from self._request(self._id_path(schema_id, "/ids"), None, list))[:REFERENCES_MAX]:
+            context = quote(f":{one['context']}:", safe="")
+            subjects += yield from self._request(
+                f"/schemas/ids/{int(one['id'])}/subjects?subject={context}", None, list
+            )
+        return subjects
+
     def schema(self, schema_id: SchemaId) -> Operation[str]:
         """Return the text of a schema."""
         return str((yield from self._get_cached(self._id_path(schema_id)))["schema"])
@@ -148,7 +160,7 @@ class Registry:
     def _id_path(self, schema_id: SchemaId, query: str = "") -> str:
         if isinstance(schema_id, str):  # a GUID is the same in all contexts
             return f"/schemas/guids/{schema_id}{query}"
-        context = f"{'&' if query else '?'}subject={quote(self._context, safe='')}" if self._context else ""
+        context = f"{'&' if '?' in query else '?'}subject={quote(self._context, safe='')}" if self._context else ""
         return f"/schemas/ids/{schema_id}{query}{context}"
 
     def _get_cached(self, path: str) -> Operation[dict[str, Any]]:
@@ -157,6 +169,10 @@ class Registry:
         return self._responses[path]
 
     def _call(self, path: str, body: Mapping[str, Any] | None = None) -> Operation[dict[str, Any]]:
+        found: dict[str, Any] = yield from self._request(path, body, dict)
+        return found
+
+    def _request(self, path: str, body: Mapping[str, Any] | None, kind: type) -> Operation[Any]:
         method, data = ("GET", None) if body is None else ("POST", json.dumps(body).encode())
         problem = "no URL is configured"
         for url, headers in self._headers_by_url.items():
@@ -166,11 +182,11 @@ class Registry:
                 continue
             status, content = response
             if status < 300:
-                try:
-                    return dict(json.loads(content))
-                except (ValueError, TypeError, RecursionError):
-                    problem = f"the response to {method} {path} is not a JSON object"
-                    continue
+                with suppress(ValueError, RecursionError):
+                    if type(found := json.loads(content)) is kind:
+                        return found
+                problem = f"the response to {method} {path} is not a JSON {'object' if kind is dict else 'array'}"
+                continue
             text = content[:1_000].decode(errors="replace")
             problem = f"responded to {method} {path} with {status}: {text}"
             if status == 409:

@@ -13,13 +13,14 @@ import sys
 import threading
 from collections.abc import Callable, Hashable, Mapping
 from concurrent.futures import Future, wait
+from contextlib import suppress
 from functools import partial
 from time import monotonic
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from ottla._common.extras import MissingExtra, needs_extra
 from ottla._schemas.client import run
-from ottla._schemas.core import Operation, Registry
+from ottla._schemas.core import Operation, Registry, RequestRejected
 from ottla._schemas.framing import SchemaId, is_framed, split_id, with_id
 from ottla._schemas.pending import DEFERS, LOOKUP_TIMEOUT_S, RegistryUnavailable, SchemaPending
 from ottla._schemas.values import to_text
@@ -36,6 +37,9 @@ UNKNOWN_FOR_S: Final = 5.0
 """The time for which an unknown or unusable schema is not requested again."""
 UNKNOWN_KEYS_MAX: Final = 10
 """While this many ids count as unknown, no further id of a key is requested."""
+SUBJECTS_MAX: Final = 5
+RELATED_MAX: Final = 50
+"""The limits for the subjects of one schema, and for their versions, that are searched for a renamed field."""
 SCHEMA_BYTES_MAX: Final = 4 << 20
 
 T = TypeVar("T")
@@ -99,6 +103,32 @@ class Schemas:
         """Return the schema with this id."""
         found: Codec | None = self._results.get(schema_id)
         return found or self.cached(schema_id, partial(self._load, schema_id))
+
+    def related(self, schema_id: SchemaId, text: str | None = None) -> list[Codec]:
+        """Return the recent Protobuf schemas in the subjects of a schema, oldest first, or only those with this text.
+
+        A registry that does not tell them, for example because of its ACLs, gives none.
+        """
+
+        def ids() -> Operation[list[int]]:
+            registry, found = self.registry(), list[int]()
+            with suppress(ValueError, RequestRejected):
+                for subject in (yield from registry.subjects_of(schema_id))[:SUBJECTS_MAX]:
+                    if text is None:
+                        found += yield from registry.version_ids(subject)
+                    else:
+                        with suppress(ValueError):
+                            found.append((yield from registry.schema_id(subject, text, "PROTOBUF", register=False)))
+            return found[-RELATED_MAX:]
+
+        def load() -> list[Codec]:
+            codecs = []
+            for one in self.run(ids()):
+                with suppress(ValueError):
+                    codecs.append(self.codec(one))
+            return codecs
+
+        return self.cached((schema_id, text), load)
 
     def read(self, data: bytes) -> Any:
         """Decode a key or a value in Confluent's wire format."""

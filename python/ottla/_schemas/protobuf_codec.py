@@ -76,6 +76,17 @@ class ProtobufCodec(Codec):
             self._types[path] = type_of_message(self.message_type(path))
         return self._types[path]
 
+    def field_numbers(self, message: str) -> dict[str, int]:
+        """Return the numbers of a message's fields by name, or none if there is no message with this full name."""
+        try:
+            return {field.name: field.number for field in self._pool.FindMessageTypeByName(message).fields}
+        except KeyError:
+            return {}
+
+    def named_reader(self, message: str) -> Read:
+        """Like `message_reader`, by the full name of a message. May raise `KeyError`."""
+        return reader_of("PROTOBUF", Reading().message(self._pool.FindMessageTypeByName(message)))
+
     def message_reader(self, path: tuple[int, ...]) -> Read:
         """Return the reader for the messages of one type, without their position."""
         if (read := self._readers.get(path)) is None:

@@ -206,11 +206,6 @@ def mapped(value: Any, type_: Type, convert: Any) -> Any:
     return value
 
 
-def from_connect(value: Any, type_: Type) -> Any:
-    """Convert a value of a logical type from the JSON that Connect writes."""
-    return Converter(type_)(value)
-
-
 def is_json_column(type_: Type) -> bool:
     """Return whether a column holds values of this type as JSON text."""
     if type_.kind == "decimal":

@@ -5,12 +5,13 @@ from __future__ import annotations
 import base64
 import json
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from functools import partial
 from typing import Any
 
 from ottla._schemas.adapters import adapter_of
 from ottla._schemas.codec import Codec, Write
-from ottla._schemas.framing import split_id, taking_ids, with_id
+from ottla._schemas.framing import SchemaId, split_id, taking_ids, with_id
 from ottla._schemas.lookup import CACHED_MAX, Schemas
 from ottla._schemas.models import Model
 from ottla._schemas.plan import PLAIN, Source
@@ -18,7 +19,7 @@ from ottla._schemas.plan import PLAIN, Source
 Writer = Callable[[Codec, bytes], Write]
 """Returns the function that writes with a schema, after the prefix with its id."""
 Deserialize = Callable[[bytes], Any]
-Reader = Callable[[Any, tuple[int, ...], int], Deserialize]
+Reader = Callable[[SchemaId, tuple[int, ...], int], Deserialize]
 """Returns the function that reads with a schema. It gets the position of a Protobuf message type, and of the value."""
 Register = Callable[[str], int]
 """Returns the id of the serde's schema in a subject. Blocking."""
@@ -74,14 +75,14 @@ def _deserializer(schemas: Schemas, reader: Reader) -> Deserialize:
     def find(data: bytes) -> Deserialize:
         nonlocal size
         schema_id, payload = split_id(data)
-        codec, path, start = schemas.codec(schema_id), (), len(data) - len(payload)
-        if codec.format == "PROTOBUF":
+        path, start = tuple[int, ...](), len(data) - len(payload)
+        if schemas.codec(schema_id).format == "PROTOBUF":
             from ottla._schemas.protobuf import read_indexes
 
             path, length = read_indexes(payload)
             start += length
         size = start
-        return readers.get(data[:start]) or _kept(readers, data[:start], reader(codec, path, start))
+        return readers.get(data[:start]) or _kept(readers, data[:start], reader(schema_id, path, start))
 
     return taking_ids(lambda data: (readers.get(data[:size]) or find(data))(data))
 
@@ -106,12 +107,13 @@ def functions(schemas: Schemas, kind: str, schema: Any, subject: str | None, aut
 
     if not is_class(schema):
         register = None if (text := text_of(schema)) is None else registering(text)
-        return Serializer(schemas, subject, None, register, writer(PLAIN)), _deserializer(schemas, _plain_reader)
+        read = _deserializer(schemas, partial(_plain_reader, schemas, text))
+        return Serializer(schemas, subject, None, register, writer(PLAIN)), read
     if kind == "PROTOBUF" and hasattr(schema, "DESCRIPTOR"):
         return _generated(schemas, schema, subject, auto_register)
     model = Model(schema)
     serializer = Serializer(schemas, subject, model.name, registering(_text(model, kind)), writer(Source(model)))
-    return serializer, _deserializer(schemas, partial(_class_reader, model))
+    return serializer, _deserializer(schemas, partial(_class_reader, schemas, model))
 
 
 def _text(model: Model, kind: str) -> str:
@@ -127,14 +129,23 @@ def _text(model: Model, kind: str) -> str:
     return model.json_schema()
 
 
-def _plain_reader(codec: Any, path: tuple[int, ...], start: int) -> Deserialize:
+def _plain_reader(schemas: Schemas, text: str | None, id_: SchemaId, path: tuple[int, ...], start: int) -> Deserialize:
+    codec: Any = schemas.codec(id_)
     read = codec.message_reader(path) if path else codec.read
+    own: list[Any] = schemas.related(id_, text) if path and text else []  # only a registry can parse the text
+    with suppress(IndexError, KeyError):
+        read = own[0].named_reader(codec.message_type(path).full_name)
     return lambda data: read(data, start)
 
 
-def _class_reader(model: Model, codec: Any, path: tuple[int, ...], start: int) -> Deserialize:
+def _class_reader(schemas: Schemas, model: Model, id_: SchemaId, path: tuple[int, ...], start: int) -> Deserialize:
+    def numbers(message: str) -> dict[str, int]:
+        versions: list[Any] = schemas.related(id_)
+        return {name: number for version in versions for name, number in version.field_numbers(message).items()}
+
+    codec: Any = schemas.codec(id_)
+    adapt = adapter_of(codec.type_at(path) if path else codec.type, model, codec.format, numbers)
     read = codec.message_reader(path) if path else codec.reader(names_records=True)
-    adapt = adapter_of(codec.type_at(path) if path else codec.type, model, codec.format)
     from_plain, from_json = model.from_plain, model.from_json
     if adapt is not None:
         return lambda data: from_plain(adapt(read(data, start)))
@@ -185,7 +196,8 @@ def _generated(schemas: Schemas, kind: Any, subject: str | None, auto_register: 
         except DecodeError as error:
             raise ValueError(f"the bytes do not match their Protobuf schema: {error}") from None
 
-    def reader(codec: Any, path: tuple[int, ...], start: int) -> Deserialize:
+    def reader(schema_id: SchemaId, path: tuple[int, ...], start: int) -> Deserialize:
+        codec: Any = schemas.codec(schema_id)
         if (written := codec.message_type(path).full_name) != name:
             raise ValueError(f"the record holds the message {written}, not {name}")
         return partial(read, start)

@@ -173,6 +173,20 @@ def test_protobuf_fields_go_by_number_unless_the_class_selects_some(broker: Embe
     assert serde(country=str, total=(int, 0)).deserialize(data).model_dump() == {"country": "DE", "total": 0}
 
 
+def test_a_registered_protobuf_name_has_its_number(broker: EmbeddedBroker) -> None:
+    def serde(fields: str) -> Any:
+        text = f'syntax = "proto3"; message Gaps {{ {fields} }}'
+        return serializers.protobuf(broker.registry_url, text, subject="gaps")
+
+    data = serde("int64 id = 1; int64 gone = 2; int64 amount = 7;").serialize({"id": 1, "gone": 3, "amount": 100})
+    (later := serde("int64 id = 1; int64 total = 7; string note = 8;")).serialize({})
+    assert later.deserialize(data) == {"id": 1, "total": 100, "note": ""}
+    guid = httpx.get(f"{broker.registry_url}/subjects/gaps/versions/1").json()["guid"]
+    kind = pydantic.create_model("Gaps", id=int, total=(int, 0))
+    for one in (data, b"\1" + UUID(guid).bytes + data[5:]):
+        assert serializers.protobuf(broker.registry_url, kind).deserialize(one) == kind(id=1, total=100)
+
+
 class Wide(BaseModel):
     count: Annotated[int, Field(ge=0, le=2**64 - 1)]
     amount: Annotated[Decimal, Field(max_digits=65, decimal_places=30)]

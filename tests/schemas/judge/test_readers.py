@@ -105,7 +105,7 @@ def from_instances(case: Case, pairs: Pairs) -> Pairs:
 
 
 def by_class(setup: Setup, case: Case) -> Pairs | None:
-    if case.has("rename"):  # a class has neither aliases nor field numbers
+    if case.has("rename") and case.format == "AVRO":  # a class has no Avro aliases
         return None
     key, value = setup.serdes(case, writers.python_class)
     records = setup.records(case, key_deserializer=key.deserialize, value_deserializer=value.deserialize)
