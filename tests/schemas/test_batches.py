@@ -67,6 +67,7 @@ def avro_case() -> tuple[Any, list[bytes]]:
         price={"type": "bytes", "logicalType": "decimal", "precision": 10, "scale": 2},
         wide={"type": "bytes", "logicalType": "decimal", "precision": 65, "scale": 30},
         at={"type": "long", "logicalType": "timestamp-millis"},
+        nanos={"type": "long", "logicalType": "timestamp-nanos"},
         clock={"type": "int", "logicalType": "time-millis"},
         zoned=debezium("string", "ZonedTimestamp"),
         color={"type": "enum", "name": "Color", "symbols": ["RED", "BLUE"]},
@@ -76,7 +77,7 @@ def avro_case() -> tuple[Any, list[bytes]]:
     )
     first = {"flag": True, "ratio": 0.5, "photo": b"\xff", "price": Decimal("-1.50"), "wide": Decimal(10**34)}
     first |= {"at": MOMENT, "clock": time(1, 2), "zoned": "2026-01-02T03:04:05.5Z", "color": "BLUE"}
-    first |= {"inner": None, "items": [], "by_name": None}
+    first |= {"inner": None, "nanos": 1000, "items": [], "by_name": None}
     parts = [{"n": -1, "day": 20833, "kind": kind} for kind in ("1", 1, {"x": 0.5})]
     second = {"photo": None, "inner": parts[2], "items": [None, *parts], "by_name": {"a": 1, "b": None, "c": "é"}}
     codec = avro(schema)
@@ -87,20 +88,21 @@ def protobuf_case() -> tuple[Any, list[bytes]]:
     codec = protobuf("""
         import "google/protobuf/timestamp.proto"; import "google/type/date.proto";
         import "google/type/timeofday.proto"; import "confluent/type/decimal.proto"; import "confluent/meta.proto";
+        import "google/protobuf/wrappers.proto";
         message R {
           enum Color { RED = 0; BLUE = 5; }
           message Inner { sint32 n = 1; repeated Color colors = 2; }
           uint64 big = 1; bytes photo = 2; optional string note = 3; Color color = 4; Inner inner = 5;
           repeated Inner items = 6; map<int32, Inner> by_id = 7; oneof choice { float ratio = 8; bool flag = 9; }
           google.protobuf.Timestamp at = 10; google.type.Date day = 11; google.type.TimeOfDay clock = 12;
-          confluent.type.Decimal free = 13; uint32 count = 15;
+          confluent.type.Decimal free = 13; uint32 count = 15; google.protobuf.UInt32Value wrapped = 16;
           confluent.type.Decimal price = 14 [(confluent.field_meta) = {params: [{key: "scale", value: "2"}]}];
         }""")
     inner = {"n": -1, "colors": ["BLUE", "RED"]}
     full = {"big": 2**64 - 1, "photo": b"\xff", "note": "", "color": "BLUE", "inner": inner, "items": [inner, {}]}
     full |= {"by_id": {"1": inner}, "flag": False, "at": MOMENT, "day": date(1, 2, 3), "clock": time(1, 2, 3, 4)}
-    full |= {"free": Decimal("1E-40"), "price": Decimal("-1.50"), "count": 2**32 - 1}
-    return codec, [codec.write(value) for value in ({}, full, {"ratio": 0.5, "inner": {}})]
+    full |= {"free": Decimal("1E-40"), "price": Decimal("-1.50"), "count": 2**32 - 1, "wrapped": 2**32 - 1}
+    return codec, [codec.write(value) for value in ({}, full, {"ratio": 0.5, "inner": {}, "wrapped": 0})]
 
 
 def json_case() -> tuple[Any, list[bytes]]:
@@ -161,7 +163,10 @@ def test_wide_numbers_keep_their_values() -> None:
     assert rows(other, more[:1])[0]["wide"] == f"{10**34}.{'0' * 30}"
 
 
-def test_a_union_keeps_its_branch() -> None:
+@pytest.mark.parametrize("is_per_record", [False, True])
+def test_a_union_keeps_its_branch(is_per_record: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+    if is_per_record:
+        monkeypatch.setattr(batches._Source, "_at_once", lambda *_: None)
     union = [record("bank.Deposit", amount="int"), record("bank.Withdrawal", amount="int")]
     nested = [row["event"] for row in rows(avro(record("R", event=union)), [b"\0\2", b"\2\2"])]
     assert nested == [{"Deposit": {"amount": 1}, "Withdrawal": None}, {"Deposit": None, "Withdrawal": {"amount": 1}}]

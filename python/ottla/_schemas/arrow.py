@@ -216,7 +216,7 @@ def _scalars(array: Any, writer: Type, reader: Type) -> Any:
         if writer.kind in TIMES and reader.kind in ("int", "long"):  # the logical type was removed
             numbers = array.view(pa.int32() if writer.kind == "date" else pa.int64())
             return pc.divide(numbers, max(1, writer.unit_ns // column_unit_ns(writer))).cast(target)
-        if writer.kind == "string" and reader.kind == "bytes":
+        if (writer.kind, reader.kind) in (("string", "bytes"), ("decimal", "string")):
             return array.cast(target)
         if writer.kind == "bytes" and target == pa.string() and reader.kind != "decimal":
             return array.cast(target)

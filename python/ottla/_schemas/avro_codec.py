@@ -14,7 +14,7 @@ import fastavro
 from msgspec import UNSET
 
 from ottla._schemas.avro_plans import Reading, Writing
-from ottla._schemas.avro_types import AVRO_LOGICAL, type_of_avro
+from ottla._schemas.avro_types import AVRO_LOGICAL, is_recursive, type_of_avro
 from ottla._schemas.codec import Codec, Read, Write
 from ottla._schemas.plan import PLAIN, Source, reader_of
 from ottla._schemas.types import Field, Type, unscaled
@@ -78,6 +78,11 @@ class AvroCodec(Codec):
     @cached_property
     def type(self) -> Type:
         return type_of_avro(self._schema, self._named)
+
+    @cached_property
+    def read_branches(self) -> Read:
+        """Like `read` with `branches`. In a recursive type, which becomes JSON text, only records name their branch."""
+        return self._reader("records" if is_recursive(self.type) else "all")
 
     def reader(self, *, names_records: bool = False) -> Read:
         return self._reader("records") if names_records else self.read

@@ -9,6 +9,7 @@ from typing import Any, Final
 from msgspec import UNSET
 from msgspec.structs import replace
 
+from ottla._schemas.logical import NANOSECONDS
 from ottla._schemas.types import ANY, MS, US, Expansion, Field, Kind, Type, annotated, decimal_of, union_of
 
 _PRIMITIVES: Final[Mapping[str, Kind]] = {
@@ -37,6 +38,10 @@ AVRO_LOGICAL: Final[Mapping[tuple[str, str], Type]] = {
 def type_of_avro(avro: Any, named: Mapping[str, Any]) -> Type:
     """Translate a valid schema with full names. `named` has the definitions of the named types."""
     return _Translation(named).type_of(avro, ())
+
+
+def is_recursive(type_: Type) -> bool:
+    return type_.kind == "recursion" or any(map(is_recursive, (*type_.parts, *(field.type for field in type_.fields))))
 
 
 class _Translation:
@@ -83,6 +88,8 @@ class _Translation:
                 return Type("decimal", precision=precision, scale=avro.get("scale", 0))
         if base not in _PRIMITIVES:
             return ANY
+        if base == "long" and str(avro.get("logicalType")) in NANOSECONDS:
+            return Type("long", logical=avro["logicalType"])
         return AVRO_LOGICAL.get((base, str(avro.get("logicalType")))) or Type(_PRIMITIVES[base])
 
 

@@ -61,7 +61,7 @@ def decode(
         ValueError: A payload is invalid or does not fit, or the columns would be too large for one batch.
     """
     row = row_type(reader)
-    row = _only(row, [field.name for field in row.fields] if columns is None else columns)
+    row = replace(row, fields=tuple(field for field in row.fields if columns is None or field.name in columns))
     budget = Budget(EXPANDED_BYTES_MAX + 16 * payloads.nbytes)
     budget.spend(len(payloads) * row_bytes(row))
     parts = []
@@ -106,10 +106,10 @@ def _groups(values: Any, prefix_of: Callable[[bytes], bytes | None]) -> Iterator
     values = values.drop_null()
     while len(values):
         prefix = prefix_of(values[0].as_py())
-        if prefix is None:
-            matches = pc.invert(pc.match_substring_regex(values, r"(?s)^(\x00.{4}|\x01.{16})"))
-        else:
+        if prefix is not None:
             matches = pc.starts_with(values, prefix)
+        elif (matches := pc.greater_equal(values, pa.scalar(b"\2"))).false_count:
+            matches = pc.invert(pc.match_substring_regex(values, r"(?s)^(\x00.{4}|\x01.{16})"))
         if matches.false_count:
             positions = pc.indices_nonzero(values.is_valid()) if positions is None else positions
             rest = pc.invert(matches)
@@ -117,7 +117,7 @@ def _groups(values: Any, prefix_of: Callable[[bytes], bytes | None]) -> Iterator
             positions, values = positions.filter(rest), values.filter(rest)
         else:
             found, group, values = positions, values, values[:0]
-        yield prefix or b"", found, pc.binary_slice(group, len(prefix), 2**31 - 1) if prefix else group
+        yield prefix or b"", found, pc.binary_replace_slice(group, 0, len(prefix), b"") if prefix else group
 
 
 def _by_writer(codec: Codec | Type, payloads: Any) -> Iterator[tuple[Type, bytes, Any, Any]]:
@@ -272,5 +272,5 @@ class _Source:
         return found
 
     def _read(self, payload: bytes) -> Any:
-        value = None if self._codec is None else self._codec.read(self._indexes + payload)
+        value = None if self._codec is None else self._codec.read_branches(self._indexes + payload)
         return exact_json(payload) if self._format == "JSON" else value

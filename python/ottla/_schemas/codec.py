@@ -51,6 +51,11 @@ class Codec:
     def convert(self) -> Converter:
         return Converter(self.type)
 
+    @property
+    def read_branches(self) -> Read:
+        """Like `read`, but the value of a union names its branch."""
+        return self.read
+
     def reader(self, *, names_records: bool = False) -> Read:
         """Return `read`. With `names_records`, each record of a union that has several is a `Branch`."""
         return self.read

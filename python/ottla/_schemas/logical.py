@@ -56,11 +56,16 @@ LOGICAL: Final[Mapping[str | None, Logical]] = {
     "io.debezium.data.Uuid": Logical("uuid", "string"),
     "io.debezium.data.VariableScaleDecimal": Logical("decimal", "record"),
 }
+NANOSECONDS: Final = {
+    "timestamp-nanos": Logical("timestamp", "long", 1),
+    "local-timestamp-nanos": Logical("local-timestamp", "long", 1),
+}
+"""The values of `Type.logical`."""
 
 
 def logical_type(type_: Type) -> Type:
     """Return what a type means by its `connect_name`. Its parts stay as they are, and `wire` keeps the stored kind."""
-    found = LOGICAL.get(type_.connect_name)
+    found = LOGICAL.get(type_.connect_name) or NANOSECONDS.get(type_.logical)
     if found is None or type_.kind not in (found.base, "long" if found.base == "int" else found.base):
         return type_
     meant = replace(type_, kind=found.kind, unit_ns=found.unit_ns or type_.unit_ns, wire=type_.wire or type_.kind)

@@ -137,7 +137,7 @@ def _element(field: Any, expansion: Expansion, enclosing: tuple[str, ...]) -> Ty
     if field.message_type.full_name in JSON_MESSAGES:
         return ANY
     if field.message_type.full_name in WRAPPERS:
-        return replace(_TYPES[field.message_type.fields[0].type], wire="wrapper")
+        return replace(_TYPES[field.message_type.fields[0].type], wire="wrapper", name=field.message_type.name)
     if field.message_type.full_name in _LOGICAL:
         return Type(_LOGICAL[field.message_type.full_name], wire="message")
     found = _record(field.message_type, expansion, enclosing)

@@ -45,7 +45,7 @@ def _require(condition: Any) -> None:
 
 
 def _followed_by(payloads: Any, end: bytes) -> Any:
-    return pc.binary_join_element_wise(payloads, pa.scalar(end), pa.scalar(b""))
+    return pc.binary_replace_slice(payloads, 2**31 - 1, 2**31 - 1, end)
 
 
 def from_json(payloads: Any, record: Type, *, strict: bool) -> Any:
@@ -54,13 +54,12 @@ def from_json(payloads: Any, record: Type, *, strict: bool) -> Any:
     _require(pc.and_(pc.starts_with(payloads, "{"), pc.ends_with(payloads, "}")))
     lines = _followed_by(payloads, b"\n")
     lines = lines.buffers()[2][: pc.sum(pc.binary_length(lines)).as_py()]
-    payloads.cast(pa.string())  # the reader does not check UTF-8
     schema = pa.schema([(field.name, _json_type(field.type)) for field in record.fields])
     parse = pa.json.ParseOptions(explicit_schema=schema, unexpected_field_behavior="error" if strict else "ignore")
     read = pa.json.ReadOptions(block_size=lines.size + 1, use_threads=False)
     table = pa.json.read_json(pa.BufferReader(lines), read_options=read, parse_options=parse)
     _require(table.num_rows == len(payloads))
-    table.validate(full=True)
+    table.validate(full=True)  # the reader does not check UTF-8
     children = {name: part.chunk(0) for name, part in zip(schema.names, table.combine_chunks().columns, strict=True)}
     return _record(struct_of(children, payloads.is_null()), record, "JSON")
 
@@ -149,8 +148,11 @@ def _message(file: Any, fields: tuple[Field, ...]) -> str:
             made.type_name = _message(
                 file, type_.fields or tuple(Field("", Type("any", wire=wire), number=at) for at, wire in wires)
             )
+        elif type_.wire == "wrapper":
+            inner = Type(type_.kind, wire=type_.name.removesuffix("Value"))
+            made.type_name = _message(file, (Field("", inner, number=1),))
         else:
-            _require(type_.wire not in ("", "group", "wrapper"))
+            _require(type_.wire not in ("", "group"))
             made.type = made.Type.Value("TYPE_INT32" if type_.wire == "enum" else f"TYPE_{type_.wire.upper()}")
     return str(message.name)
 
@@ -191,6 +193,9 @@ def _column(array: Any, stored: Type, format: str) -> Any:
         return _map(array, type_, format)
     if stored.kind == "record":
         return array_of(_record(array, stored, format).to_pylist(), stored)
+    if stored.wire == "wrapper":
+        zero = {"boolean": False, "bytes": b"", "string": ""}.get(stored.kind, 0)
+        array = pc.if_else(array.is_valid(), array.field(0).fill_null(zero), pa.scalar(None, array.type[0].type))
     if stored.wire == "message":
         return _of_message(
             [part.fill_null(b"" if part.type == pa.binary() else 0) for part in array.flatten()], array, type_
@@ -223,6 +228,7 @@ def _scalars(array: Any, type_: Type, target: Any) -> Any:
         found = numbers.cast(pa.int32() if type_.kind == "date" else pa.int64()).view(target)
     else:
         _require(type_.kind != "time" and (type_.kind != "bytes" or array.type == target))
+        _require(not pa.types.is_timestamp(target) or target.unit == "us")
         return array.cast(target)
     found.validate(full=True)  # a decimal's digits, and a time's range
     return found

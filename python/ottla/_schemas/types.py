@@ -67,6 +67,8 @@ class Type(Struct, frozen=True):
     """The rest of that schema, by Confluent's names: `connect.type`, `connect.version` and `connect.doc`."""
     wire: str = ""
     """The format's own name of the stored type, such as `fixed` or `sint32`. `union` if a value names its branch."""
+    logical: str = ""
+    """An Avro logical type whose values stay as they are stored, because Python's types would round them."""
     size: int = 0
     """The bytes of an Avro `fixed`."""
     aliases: tuple[str, ...] = ()

@@ -6,15 +6,16 @@ import base64
 import reprlib
 from collections.abc import Callable, Mapping
 from contextlib import suppress
-from datetime import UTC, date, datetime, time, timedelta
+from datetime import UTC, date, datetime, time
 from decimal import Decimal
+from functools import partial
 from typing import Any, Final
 from uuid import UUID
 
 import msgspec
 
-from ottla._common.iso_times import parse_date, parse_datetime
-from ottla._schemas.types import Type, decimal_of
+from ottla._schemas.logical import DAY, moment_of, nanoseconds_of, parse_moment
+from ottla._schemas.types import Kind, Type, decimal_of
 
 Convert = Callable[[Any], Any]
 EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
@@ -257,14 +258,8 @@ def _scalar(type_: Type) -> Convert:
             )
         case "uuid":
             return lambda value: value if isinstance(value, UUID) else UUID(of_class(value, str))
-        case "date":
-            return _date
-        case "time":
-            return lambda value: _time(value, type_.unit_ns // 1000)
-        case "timestamp":
-            return lambda value: _timestamp(value, type_.unit_ns // 1000)
-        case "local-timestamp":
-            return lambda value: _timestamp(value, type_.unit_ns // 1000).astimezone(UTC).replace(tzinfo=None)
+        case "date" | "time" | "timestamp" | "local-timestamp":
+            return partial(_moment, type_.kind, DAY if type_.kind == "date" else type_.unit_ns)
     return lambda value: value
 
 
@@ -288,23 +283,11 @@ def to_decimal(value: Any, type_: Type) -> Decimal:
     return number
 
 
-def _date(value: Any) -> date:
+def _moment(kind: Kind, unit_ns: int, value: Any) -> Any:
     if type(value) is int:
-        return EPOCH.date() + timedelta(days=value)
-    return value if type(value) is date else parse_date(value)
-
-
-def _time(value: Any, unit_us: int) -> time:
-    if type(value) is int and 0 <= value * unit_us < 86_400_000_000:
-        return (EPOCH + timedelta(microseconds=value * unit_us)).time()
-    found = value if isinstance(value, time) else time.fromisoformat(value)
-    if found.tzinfo is not None:
-        return datetime.combine(EPOCH.date(), found).astimezone(UTC).time()
-    return found
-
-
-def _timestamp(value: Any, unit_us: int) -> datetime:
-    if type(value) is int:
-        return EPOCH + timedelta(microseconds=value * unit_us)
-    found = value if isinstance(value, datetime) else parse_datetime(value)
-    return found if found.tzinfo else found.replace(tzinfo=UTC)
+        return moment_of(kind, unit_ns, value)
+    if isinstance(value, str):
+        return parse_moment(kind, value)
+    if isinstance(of_class(value, {"date": date, "time": time}.get(kind, datetime)), datetime) and kind == "date":
+        raise TypeError
+    return moment_of(kind, 1, nanoseconds_of(value))

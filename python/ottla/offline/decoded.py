@@ -24,6 +24,7 @@ from ottla._schemas.cells import TooLarge
 from ottla._schemas.framing import ID_HEADERS, SchemaId, framed, is_framed, split_id
 from ottla._schemas.inference import inferred
 from ottla._schemas.json_types import type_of_envelope
+from ottla._schemas.logical import LOGICAL
 from ottla._schemas.lookup import Schemas
 from ottla._schemas.pending import RegistryUnavailable
 from ottla._schemas.resolution import branch_for, branches_of, has_columns, merged, row_type
@@ -211,7 +212,7 @@ class Rows:
         }
         roots = [type_ for type_ in latest if type_.name not in inner]
         is_whole = (
-            sum(map(len, self._sample)) < SAMPLE_RECORDS // 2 and sum(b.nbytes for b in self._sample) < SAMPLE_BYTES_MAX
+            sum(map(len, self._sample)) < SAMPLE_RECORDS and sum(b.nbytes for b in self._sample) < SAMPLE_BYTES_MAX
         )
         if not is_whole and (len(roots) != 1 or len({type_.name for type_ in found if type_.wire}) > 1):
             with closing(self._records()) as batches:  # type: ignore[type-var]
@@ -305,7 +306,8 @@ class Rows:
             if schema_id is not None and self._schemas is not None and self._schemas.key_text(first) != first:
                 codec = self._schemas.codec(schema_id)
                 (reader,) = writer_types(codec, payloads)
-                return _texts(decode(codec, payloads, reader), reader)
+                if _has_logical(reader):
+                    return _texts(decode(codec, payloads, reader), reader)
             if schema_id is None and (schemas := set(map(_schema_of, keys.to_pylist()))) != {None}:
                 (reader,) = map(_envelope_type, filter(None, schemas))
                 return _texts(_decode_envelopes(keys, reader), reader)
@@ -339,10 +341,14 @@ def _writers(schemas: Schemas, batches: Iterable[Any]) -> list[Type]:
                 if schema_id is not None and (schema_id in found or len(found) < SCHEMAS_MAX):
                     types = found.setdefault(schema_id, {})
                     types |= {type_.name: type_ for type_ in writer_types(schemas.codec(schema_id), payloads)}
-        if (size_bytes := size_bytes + batch.nbytes) > SURVEY_BYTES_MAX:
+        if (size_bytes := size_bytes + batch.nbytes) > SURVEY_BYTES_MAX or len(found) == SCHEMAS_MAX:
             break
     ids = sorted(found, key=lambda schema_id: schema_id if isinstance(schema_id, int) else 2**32)
     return [type_ for schema_id in ids for type_ in found[schema_id].values()]
+
+
+def _has_logical(type_: Type) -> bool:
+    return type_.connect_name in LOGICAL or any(_has_logical(field.type) for field in type_.fields)
 
 
 def _names(type_: Type) -> list[str]:

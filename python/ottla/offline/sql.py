@@ -58,6 +58,10 @@ class Result:
         self.is_plan = self.columns == ["explain_key", "explain_value"]
 
     def rows(self) -> Iterator[tuple[Any, ...]]:
+        if any("_NS" in str(kind) for _, kind, *_ in self._cursor.description):
+            for batch in self.arrow():
+                yield from zip(*(column.cast(_exact(column.type)).to_pylist() for column in batch.columns), strict=True)
+            return
         while rows := self._cursor.fetchmany(ROWS_PER_FETCH):
             yield from rows
 
@@ -66,6 +70,17 @@ class Result:
         with warnings.catch_warnings():  # DuckDB advises a relation, which not every statement has
             warnings.filterwarnings("ignore", "Arrow output on a DB-API result")
             return self._cursor.to_arrow_reader(ROWS_PER_BATCH)
+
+
+def _exact(kind: Any) -> Any:
+    """Replace times in nanoseconds, which Python's types would round, by text."""
+    if pa.types.is_struct(kind):
+        return pa.struct([field.with_type(_exact(field.type)) for field in kind])
+    if pa.types.is_map(kind):
+        return pa.map_(kind.key_type, _exact(kind.item_type))
+    if pa.types.is_list(kind):
+        return pa.list_(_exact(kind.value_type))
+    return pa.string() if getattr(kind, "unit", "") == "ns" else kind
 
 
 class _Topic(ds.Dataset):  # type: ignore[misc]

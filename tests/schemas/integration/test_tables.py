@@ -5,13 +5,17 @@ from __future__ import annotations
 import json
 import socket
 from collections.abc import Iterable
+from dataclasses import replace
 from datetime import UTC, date, datetime
 from decimal import Decimal
 from typing import Any
 
+import httpx
 import pytest
 
 import ottla
+from ottla._schemas.framing import ID_HEADERS, with_id
+from ottla._schemas.logical import INFINITE
 from ottla._schemas.lookup import Schemas
 from ottla.client import DecodeError, serializers
 from ottla.client.sync import Producer
@@ -180,3 +184,77 @@ def test_json_with_a_schema_has_the_columns_of_its_payload(broker: EmbeddedBroke
     write(broker, topic, [b'{"after": 1}'])
     with pytest.raises(DecodeError, match='offset 3 cannot be decoded: the value has no "schema"'):
         scan(broker, topic)
+
+
+@pytest.mark.parametrize("converter", [AvroConverter, JsonSchemaConverter, ProtobufConverter, JsonConverter])
+def test_captured_keys_and_values_have_their_types(broker: EmbeddedBroker, converter: Any) -> None:
+    def named(schema: Any, name: str) -> Any:
+        return replace(schema, name=f"io.debezium.{name}")
+
+    free = named(connect.struct({"scale": connect.INT32, "value": connect.BYTES}), "data.VariableScaleDecimal")
+    keyed = {"day": named(connect.INT32, "time.Date"), "price": connect.DECIMAL(2)}
+    others = {"seen": named(connect.INT64, "time.MicroTimestamp"), "free": free}
+    others |= {"zoned": named(connect.STRING, "time.ZonedTimestamp")}
+    key = {"day": 20833, "price": Decimal("12.50")}
+    row = key | {"seen": 1, "free": {"scale": 40, "value": b"\x01"}, "zoned": "2026-01-02T00:00:00Z"}
+    config = (
+        JsonConfig() if converter is JsonConverter else JsonSchemaConfig(schema_registry_url=(broker.registry_url,))
+    )
+    topic = broker.create_topic()
+    with Producer(broker.bootstrap_servers) as producer:
+        value = converter(config).to_bytes(topic, connect.struct(keyed | others, name="Row"), row)
+        producer.send(
+            topic, value, key=converter(config, is_key=True).to_bytes(topic, connect.struct(keyed, name="Key"), key)
+        )
+    (found,), _ = run(broker, f'select day, price, seen, free, epoch(zoned), _key from "{topic}"')
+    assert found[:3] == (date(2027, 1, 15), Decimal("12.50"), datetime(1970, 1, 1, 0, 0, 0, 1))
+    assert (Decimal(found[3]), *found[4:]) == (Decimal("1E-40"), 1767312000, '{"day":"2027-01-15","price":12.50}')
+
+
+def register(broker: EmbeddedBroker, subject: str, text: str) -> bytes:
+    """Return the prefix for a Protobuf schema's records."""
+    body = {"schemaType": "PROTOBUF", "schema": f'syntax = "proto3"; {text}'}
+    return with_id(httpx.post(f"{broker.registry_url}/subjects/{subject}/versions", json=body).json()["id"], b"")
+
+
+def test_a_renamed_protobuf_field_is_one_column(broker: EmbeddedBroker) -> None:
+    topic = broker.create_topic()
+    old, new = (register(broker, f"{topic}-value", f"message M {{ int32 {name} = 1; }}") for name in ("n", "total"))
+    write(broker, topic, [old + b"\0\x08\x64", new + b"\0\x08\x05"])
+    assert run(broker, f'select sum(total) from "{topic}"')[0] == [(105,)]
+
+
+def test_each_message_of_a_topic_has_its_columns(broker: EmbeddedBroker) -> None:
+    topic = broker.create_topic()
+    messages = "message Paid { int32 n = 1; } message Sent { string city = 1; } message Unused { bool no = 1; }"
+    prefix = register(broker, f"{topic}-value", messages)
+    paid = [prefix + b"\0\x08\x01"] * 1100  # more than the sample has
+    write(broker, topic, [*paid, prefix + b"\2\2\x0a\4Oslo", *paid])
+    query = f'select count(*), * exclude (_partition, _offset, _timestamp, _key) from "{topic}" group by all order by 1'
+    assert run(broker, query)[0] == [(1, None, "Oslo", "Sent"), (2200, 1, None, "Paid")]
+
+
+def test_a_schema_id_may_be_in_a_header(broker: EmbeddedBroker) -> None:
+    topic = broker.create_topic()
+    data = serializers.avro(broker.registry_url, '"string"', subject=f"{topic}-value").serialize("a")
+    with Producer(broker.bootstrap_servers) as producer:
+        producer.send(topic, data[5:], key=data[5:], headers=[(name, data[:5]) for name in ID_HEADERS])
+        producer.send(topic, data, headers=[("other", b"")])
+    assert run(broker, f'select value, _key from "{topic}"')[0] == [("a", "a"), ("a", None)]
+
+
+def test_json_numbers_are_not_rounded(broker: EmbeddedBroker) -> None:
+    topic, numbers = broker.create_topic(), ["9007199254740993", "0.5", "0.12345678901234567890123"]
+    write(broker, topic, [f'{{"n": {number}, "price": 12.50}}'.encode() for number in numbers])
+    assert run(broker, f'select n, price from "{topic}"')[0] == [(number, 12.5) for number in numbers]
+
+
+def test_nanoseconds_and_infinity_reach_the_result(broker: EmbeddedBroker) -> None:
+    kinds = {"NanoTimestamp": connect.INT64, "MicroTimestamp": connect.INT64, "Date": connect.INT32}
+    schema = connect.struct({name: replace(kind, name=f"io.debezium.time.{name}") for name, kind in kinds.items()})
+    row = {"NanoTimestamp": 1, "MicroTimestamp": INFINITE["infinity"], "Date": -(2**31)}
+    write(broker, topic := broker.create_topic(), [JsonConverter(JsonConfig()).to_bytes(topic, schema, row)])
+    assert run(broker, f'select [NanoTimestamp] from "{topic}"')[0] == [(["1970-01-01 00:00:00.000000001"],)]
+    query = f"select MicroTimestamp > '9999-01-01', Date < '0001-01-01', MicroTimestamp, Date from \"{topic}\""
+    (found,), _ = run(broker, query)
+    assert found[:2] == (True, True)
