@@ -15,6 +15,7 @@ from typing import Any, Final, cast
 
 from msgspec.structs import replace
 
+from ottla._common.topics import CONSUMER_OFFSETS
 from ottla._protocol.messages.delete_groups import DeletableGroupResult, DeleteGroupsRequest, DeleteGroupsResponse
 from ottla._protocol.messages.describe_groups import DescribedGroup, DescribeGroupsRequest, DescribeGroupsResponse
 from ottla._protocol.messages.list_groups import ListedGroup, ListGroupsRequest, ListGroupsResponse
@@ -43,6 +44,8 @@ from ottla._protocol.messages.offset_fetch import (
     OffsetFetchResponseTopic,
     OffsetFetchResponseTopics,
 )
+from ottla.broker.config import ResourceType
+from ottla.broker.config.bucket import is_diskless
 from ottla.broker.coordinator.core.shard import Instant, Outcome
 from ottla.broker.groups.core.caller import Caller
 from ottla.broker.groups.core.machine import GroupMachine
@@ -125,12 +128,14 @@ class GroupApi:
             return merge(response.topics) if rejected else response
 
         def commit(machine: GroupMachine, caller: Caller, now: Instant) -> Outcome:
-            if context.is_immediate:
+            # In a diskless topic each write is a PUT, and idle consumers repeat their commits every five seconds.
+            is_costly = is_diskless(image.config(ResourceType.TOPIC, CONSUMER_OFFSETS))
+            if context.is_immediate and not is_costly:
                 partition = self.coordinator.partition_for(request.group_id)
                 self.coordinator.commit_grants.add(
                     context.connection, request, topics, partition=partition, machine=machine, caller=caller
                 )
-            return machine.offsets.commit(request, caller, now, accepted)
+            return machine.offsets.commit(request, caller, now, accepted, skips_repeats=is_costly)
 
         return (
             finished(partial(write_to_group, self.coordinator, context, request.group_id, commit), finish)

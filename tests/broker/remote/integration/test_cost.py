@@ -11,7 +11,7 @@ import pytest
 import ottla
 from ottla._objects.directory import DirectoryStore
 from ottla._objects.store import Fetched
-from ottla.client import MAX_TIMESTAMP, ResourceType, TopicPartition
+from ottla.client import MAX_TIMESTAMP, OffsetAndMetadata, ResourceType, TopicPartition
 from ottla.client.sync import Producer
 from tests.kit.buckets import LATEST_TIERED, TIERED, bucket_settings, consume, listed, numbered, produce, wait_offloaded
 from tests.kit.waiting import wait_until
@@ -99,3 +99,33 @@ def test_the_greatest_timestamp_is_that_of_a_record_that_still_exists(batches: s
         for start_offset, offset in ((1, 1), (2, 3), (4, 4), (5, 5), (6, -1)):
             broker.admin.topics.delete_records({TopicPartition(topic, 0): start_offset})
             assert listed(broker.admin, topic, MAX_TIMESTAMP) == offset
+
+
+@pytest.mark.parametrize("storage", ["diskless", "local"])
+def test_commits_of_unchanged_offsets_cost_few_requests(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, storage: str
+) -> None:
+    """A minute of 20 idle groups: twelve commits each, and two task intervals."""
+    puts = list[str]()
+    for name in ("put", "replace"):
+        write = getattr(DirectoryStore, name)
+        monkeypatch.setattr(DirectoryStore, name, lambda *a, write=write: puts.append(a[1]) or write(*a))
+    settings = {"ottla_topic_storage_default": storage, "remote_log_manager_task_interval_ms": "1000"}
+    with ottla.embedded(settings=bucket_settings(tmp_path, offsets_topic_num_partitions="20", **settings)) as broker:
+        at = TopicPartition(broker.create_topic(), 0)
+
+        def commit(offset: int) -> None:
+            for group in range(20):
+                broker.admin.groups.set_offsets(f"group{group}", {at: OffsetAndMetadata(offset=offset)})
+
+        commit(0)
+        wait_until(lambda: len(list(tmp_path.glob("topics/*/*/manifest"))) >= 20)
+        before, began_s = len(puts), time.monotonic()
+        for _ in range(12):
+            commit(0)
+        time.sleep(max(began_s + 2 - time.monotonic(), 0))
+        assert len(puts) - before <= 5 * (time.monotonic() - began_s), puts[before:]
+        commit(1)
+        broker.kill()
+        broker.start()
+        assert broker.admin.offsets.committed("group0", None)[at].offset == 1

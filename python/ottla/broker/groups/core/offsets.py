@@ -46,6 +46,8 @@ from ottla.broker.groups.streams.core.group import StreamsGroup, check_member
 from ottla.errors import ErrorCode
 
 GROUP_ID_NOT_FOUND_VERSION_MIN = 9
+RENEWALS = 100
+"""A repeated commit is written this often per retention period, so its offset expires at most 1 % early."""
 _TIMESTAMP_MS_MAX = 2**63 - 1
 _INDEX = attrgetter("partition_index")
 
@@ -65,11 +67,14 @@ class Offsets:
         caller: Caller,
         now: Instant,
         topics: Sequence[OffsetCommitRequestTopic] | None = None,
+        *,
+        skips_repeats: bool = False,
     ) -> Outcome:
         """Commit the offsets of a request, or reject all of them if the group does not accept the commit.
 
         Args:
             topics: The request's topics with both names and ids resolved; None if the request has both already.
+            skips_repeats: Whether to write nothing for a commit that would only renew recent timestamps.
         """
         requested = request.topics if topics is None else topics
         error = self._check_commit(request, requested, caller)
@@ -80,6 +85,8 @@ class Offsets:
             self._rebalancing.renew_session(group.members[request.member_id], now)
         metadata_max = self._rebalancing.config.offset_metadata_max_bytes
         if request.retention_time_ms == -1 and _metadata_fits(requested, metadata_max):
+            if skips_repeats and self._is_repeat(request.group_id, requested, now.wall_ms):
+                return Outcome().write((), Reply(caller.token, commit_error(requested, ErrorCode.NONE)))
             commits = records.OffsetCommits(request.group_id, requested, now.wall_ms)
             reply = Reply(caller.token, commit_error(requested, ErrorCode.NONE))
             return Outcome([], [Write(commits.records(), (reply,), content=commits)])
@@ -105,6 +112,19 @@ class Offsets:
             responses.append(OffsetCommitResponseTopic(name=name, topic_id=topic_id, partitions=tuple(partitions)))
         reply = Reply(caller.token, OffsetCommitResponse(topics=tuple(responses)))
         return Outcome([], [Write(written, (reply,))])
+
+    def _is_repeat(self, group_id: str, topics: Iterable[OffsetCommitRequestTopic], wall_ms: int) -> bool:
+        store, since_ms = self._table.offsets, wall_ms - self._rebalancing.config.offsets_retention_ms // RENEWALS
+        return all(
+            (value := store.get(group_id, topic.name, p.partition_index)) is not None
+            and (value.offset, value.leader_epoch) == (p.committed_offset, p.committed_leader_epoch)
+            and (value.metadata, value.topic_id) == (p.committed_metadata or "", topic.topic_id)
+            and value.commit_timestamp_ms > since_ms
+            and value.expire_timestamp_ms == -1
+            and not store.is_pending(group_id, topic.name, p.partition_index)
+            for topic in topics
+            for p in topic.partitions
+        )
 
     def is_settled(self, request: OffsetCommitRequest, caller: Caller) -> bool:
         """Whether this member's commits in this generation are accepted for all partitions until the group changes."""
