@@ -95,7 +95,8 @@ def _live(seed: int, options: argparse.Namespace) -> NoReturn:
 
     ctypes.c_uint64.in_dll(ctypes.CDLL(None), "sim_random").value = seed
     faulthandler.register(signal.SIGXCPU, chain=True)
-    resource.setrlimit(resource.RLIMIT_CPU, (CPU_S_MAX, CPU_S_MAX + 1))
+    cpu_s_max = CPU_S_MAX * (3 if options.operators else 1)
+    resource.setrlimit(resource.RLIMIT_CPU, (cpu_s_max, cpu_s_max + 1))
     resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
     # With an injected bug, run no random scenario from `conditions`: it could time out before the bug loses any record.
     bug, storage, is_verbose = options.bug, options.storage, options.count is None

@@ -44,7 +44,7 @@ FAULTS: Final = (
     *(troubles.keep_python_busy, troubles.isolate, troubles.reset_connections, *store.STORE_FAULTS, store.fail_store),
 )
 """None of them loses a record, because each write is synced."""
-PROGRESS_S: Final = 90.0
+PROGRESS_S: Final = 60.0
 
 
 class _Store(store.SimulatedStore):
@@ -118,7 +118,7 @@ class OperatedWorld(logging.Handler):
         self.directory = directory
         self.digest = hashlib.sha256()
         self.loop = Loop(self.random, self.fail)
-        self.network = Network(self.loop, lambda *event: self.digest.update(repr((monotonic(), event)).encode()))
+        self.network = Network(self.loop, lambda *event: self.digest.update(event[2]))
         self.checks = SimpleNamespace(expect=self.expect, on_step=lambda *_: None, on_told=lambda *_: None)
         self.store = _Store(self, seed)
         self.has_diskless = self.random.random() < 0.7
