@@ -82,7 +82,6 @@ class Recall:
                 is_suspect = True
                 await trio.sleep(next(delays_s))
         self._is_running = False
-        log.info("records_recalled", topic=replica.topic, partition=replica.index)
 
     async def _step(self, manifest: Manifest) -> bool:
         """Add one segment. Each step uses the same manifest as the one before, or a later one."""
@@ -101,7 +100,9 @@ class Recall:
             chunks = [chunk for each in await concurrently(partial(folder.chunks, bucket), rows, 4) for chunk in each]
             aborted = [txn for row in rows for txn in (await folder.footer(bucket, row)).aborted]
             offsets = max(from_offset, base_offset), end_offset
-            return await in_thread(partial(replica.remote.recall, offsets, base_offset, chunks, aborted))
+            if is_added := await in_thread(partial(replica.remote.recall, offsets, base_offset, chunks, aborted)):
+                log.info("records_recalled", topic=replica.topic, partition=replica.index, local_start=offsets[0])
+            return is_added
 
 
 async def report_holdings(

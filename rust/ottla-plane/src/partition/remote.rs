@@ -508,14 +508,20 @@ impl Partition {
         Ok(term)
     }
 
-    /// Returns whether a follower has no records yet, and should copy only those that the bucket lacks. Non-blocking.
+    /// Returns whether a follower should restart at the end of the bucket's records. Non-blocking.
+    ///
+    /// One without records then copies only those that the bucket lacks. One that lags behind the bucket's compaction
+    /// could otherwise miss a tombstone, if this leader has recalled the compacted records.
     pub fn sends_to_bucket(&self, fetch: FollowerFetch) -> bool {
-        if fetch.last_fetched_epoch >= 0 || fetch.log_start_offset != fetch.fetch_offset {
-            return false;
-        }
         let state = lock(&self.state);
-        let remote = state.remote.as_ref().filter(|_| !state.is_kept_whole());
-        remote.is_some_and(|remote| fetch.fetch_offset < remote.end_offset())
+        let Some(bucket) = state.in_bucket() else { return false };
+        let settings = state.log.config.remote;
+        let is_empty = fetch.last_fetched_epoch < 0 && fetch.log_start_offset == fetch.fetch_offset;
+        let is_backup = settings.keeps_local && !settings.is_copy_disabled;
+        if is_empty && !state.is_kept_whole() {
+            return fetch.fetch_offset < bucket.end_offset;
+        }
+        !is_backup && fetch.fetch_offset < bucket.clean_offset
     }
 
     /// Asks the control plane to restart this follower at the end of the bucket's records. Non-blocking.

@@ -228,3 +228,22 @@ def test_a_cluster_does_not_take_a_partition_back_from_its_copy(
                 producer.send("t", b"lost")
             wait_until(lambda: any("copy of this one's directories" in str(vars(each)) for each in caplog.records))
             assert consume(copy.bootstrap_servers, "t", 2) == numbered(2)
+
+
+def test_a_replica_that_has_missed_a_tombstone_does_not_keep_its_key(bucket: Path, settings: dict[str, str]) -> None:
+    """The bucket's compaction has removed the tombstone, and the leader has recalled the result."""
+    with ottla.embedded(brokers=2, settings=settings) as cluster:
+        configs = TIERED | COMPACTED | {"min.insync.replicas": "1"}
+        cluster.admin.topics.create([NewTopic(name="t", replication_factor=2, configs=configs)])
+        write(cluster.bootstrap_servers, (b"kept", b"value"), (b"deleted", b"value"))
+        leader = cluster.leader("t")
+        follower = cluster.brokers[3 - leader.ready.node_id]
+        follower.stop()
+        write(leader.bootstrap_servers, (b"deleted", None))
+        wait_until(lambda: table(leader) == [(b"kept", b"value")])
+        alter(leader.admin, OFF)
+        wait_until(lambda: listed(leader.admin, "t", EARLIEST_LOCAL) == 0)
+        follower.start()
+        wait_until(lambda: "t" in newest_snapshot(bucket).topic_ids and not has_objects(bucket))
+        leader.stop()
+        assert [record.key for record in follower.records("t") if record.key != b"filler"] == [b"kept"]
