@@ -15,6 +15,7 @@ import trio
 from msgspec.structs import replace
 
 from ottla._common.backoff import backoff
+from ottla._common.topics import is_internal
 from ottla._native import RemoteStatus
 from ottla._objects.store import StoreError
 from ottla.broker.clock import wall_ms
@@ -37,6 +38,8 @@ OBJECTS_PER_WRITE: Final = 8
 """A backlog is added to the manifest in steps of this many objects."""
 TAIL_REST_S: Final = 0.1
 """The shortest wait for records that are due, so that a tiny `segment.ms` does not make each batch an object."""
+INTERNAL_INTERVALS: Final = 60
+"""How many task intervals an internal topic's records wait for their manifest. `tails.py` backs them up meanwhile."""
 _MAX_TIMESTAMP: Final = slice(35, 43)
 """Its place in the header of a batch."""
 
@@ -90,7 +93,8 @@ class Upkeep:
         age_s_max = math.inf if replica.is_diskless else policy.tail_age_ms_max(config) / 1000
         # Records with old timestamps expire as they arrive. The interval keeps each batch from becoming an object.
         if status.expired_offset > status.closed_offset or replica.is_backed_up:
-            age_s_max = min(age_s_max, interval_s)
+            is_patient = is_internal(replica.topic) and status.expired_offset <= status.closed_offset
+            age_s_max = min(age_s_max, interval_s * (INTERNAL_INTERVALS if is_patient else 1))
         has_tail = status.high_watermark > self._folder.manifest.end_offset
         is_due = replica.tail.is_due(has_tail, age_s_max, trio.current_time())
         return is_due or (replica.tenure is not None and replica.tenure.member.must_upload)
