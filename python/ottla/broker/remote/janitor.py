@@ -19,7 +19,7 @@ from msgspec.structs import replace
 from ottla._objects.store import ObjectMissing, StoreError
 from ottla.broker.clock import wall_ms
 from ottla.broker.config import ResourceType
-from ottla.broker.config.bucket import TIERING_EPOCH, is_in_bucket, tiering_epoch
+from ottla.broker.config.bucket import TIERING_EPOCH, is_backed_up, is_in_bucket, tiering_epoch
 from ottla.broker.metadata.core.history import TERMS, continues, position_of
 from ottla.broker.metadata.core.image import MetadataImage
 from ottla.broker.metadata.runtime import MetadataPublisher, Published
@@ -237,7 +237,8 @@ class Janitor:
         while True:
             self._reconfigured, image, ended = trio.Event(), self._metadata.image, []
             for (kind, name), own in image.configs.items() if self._is_in_charge(image) else ():
-                if kind == ResourceType.TOPIC and TIERING_EPOCH in own and not is_in_bucket(own):
+                is_former = kind == ResourceType.TOPIC and TIERING_EPOCH in own
+                if is_former and not is_in_bucket(own) and not is_backed_up(name, own):
                     ended.append(key := (image.topic_ids[name], tiering_epoch(own)))
                     if due_s.get(key, -math.inf) <= trio.current_time():
                         empty = partial(self._empty_folder, key[0], name, own)

@@ -99,8 +99,11 @@ class Replica:
             self._scope.cancel()
 
     async def wait_taken_over(self) -> None:
-        """If this broker has just become the leader of a diskless partition, wait briefly until it accepts records."""
-        if self.is_diskless and not self._is_serving:
+        """If this broker has just become the leader of a diskless or new partition, wait briefly for its claim.
+
+        A new tiered partition accepts records before that, but the claim reveals a restore that forbids them.
+        """
+        if not self._is_serving and (self.is_diskless or (self.leader_epoch == 0 and not self.is_backed_up)):
             with trio.move_on_at(self._role_since_s + TAKEOVER_WAIT_S):
                 while self.leader_epoch is not None and not self._is_serving:
                     await self._adopted.wait()
