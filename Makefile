@@ -82,6 +82,7 @@ test-rust:
 
 test-simulation: $(NATIVE) $(TEST_DEPS)
 	nice -n 19 $(BIN)/python -m tests.simulation.cluster 0 --count $(SEEDS)
+	nice -n 19 $(BIN)/python -m tests.simulation.cluster 0 --count $$(( ($(SEEDS) + 4) / 5 )) --operators
 
 simulation: $(NATIVE) $(TEST_DEPS)
 	@$(MAKE) --no-print-directory test-simulation SEEDS=200

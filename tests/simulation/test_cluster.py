@@ -98,6 +98,27 @@ def test_a_shortcut_in_the_fencing_of_diskless_leaders_loses_records(bug: str) -
     assert re.search(symptoms, simulate(0, "--count", "40", "--bug", bug, *options).stdout)
 
 
+@pytest.mark.seeds
+@pytest.mark.parametrize(
+    ("bug", "symptom"),
+    [
+        ("coordinator_older_than_records", "the committed transaction|the aborted|the group is at|first read"),
+        ("unchecked_claims", "a fenced cluster has acknowledged"),
+        ("manifest_without_tiering_epoch", "are back"),
+        ("tiering_ends_without_recall", "has lost"),
+    ],
+)
+def test_a_bug_where_two_histories_meet_is_caught(bug: str, symptom: str) -> None:
+    assert re.search(symptom, simulate(0, "--count", "60", "--operators", "--bug", bug, "--until-failure").stdout)
+
+
+@pytest.mark.soak
+def test_fresh_seeds_with_operators(fresh_seed: int) -> None:
+    count = int(os.environ.get("SOAK_SECONDS", "300")) // (3 * SEED_S)
+    found = simulate(fresh_seed, "--count", str(count), "--operators")
+    assert found.returncode == 0, found.stdout + found.stderr
+
+
 @pytest.mark.soak
 @pytest.mark.parametrize(
     "options",

@@ -17,6 +17,7 @@ from ottla.broker.controller.core.tiering_control import TieringControl
 from ottla.broker.coordinator.delegation import Delegation
 from ottla.broker.groups.heartbeat_cache import HeartbeatCache
 from ottla.broker.groups.runtime import GroupCoordinator
+from ottla.broker.remote import tails
 from ottla.broker.remote.bucket import Bucket
 from ottla.broker.remote.core import takeover
 from ottla.broker.remote.core.layout import fence_key, wal_key
@@ -24,10 +25,12 @@ from ottla.broker.remote.core.wal import encode_directory
 from ottla.broker.remote.janitor import Janitor
 from ottla.broker.remote.wal import WriteAheadLog
 from ottla.broker.remote.wal_reader import FencedLog
+from ottla.broker.replication import manager
 from ottla.broker.replication.manager import ReplicaManager
 from ottla.broker.replication.runtime import IsrChanges, Proposal
 from ottla.broker.rpc import dialer
 from ottla.broker.storage.directories import DirectoryAssignments
+from ottla.broker.transactions import runtime as transactions
 from tests.simulation.cluster.checks import PASSING_TOPIC, before
 from tests.simulation.cluster.node import Node, current
 from tests.simulation.cluster.world import World
@@ -205,6 +208,12 @@ def seal_at_next_number(world: World) -> None:
     _replace(store, "put", put)
     WriteAheadLog._is_fenced_after = is_fenced_after
     FencedLog.fence_and_list = fence_and_list
+
+
+def coordinator_older_than_records(_: World) -> None:
+    """A restored coordinator continues from a backup that lags behind the diskless partitions."""
+    transactions.first_producer_id = lambda _: 0
+    manager.has_diskless_topic = tails.has_diskless_topic = lambda _: False
 
 
 def unchecked_claims(_: World) -> None:
