@@ -129,7 +129,9 @@ def measure(name: str, home: Path, options: argparse.Namespace) -> dict[str, lis
     found: dict[str, list[Run]] = {load: [] for load in sides}
     with kind(home / "server", *["--fsync=off"] if is_postgresql else flags) as server:
         with debezium_cases.session(server) as (settings, run):
-            settings |= CONVERTERS | {"database.sslmode": "disable", "database.ssl.mode": "disabled"}
+            settings |= CONVERTERS | (
+                {"database.sslmode": "disable"} if is_postgresql else {"database.ssl.mode": "disabled"}
+            )
             create(server, run)
             for side in set(sides.values()):
                 (home / side.__name__).mkdir()

@@ -24,8 +24,9 @@ from ottla.connect.api import ConnectError, SinkRecord, SourceRecord
 from ottla.connect.connectors.changes.envelope import OLD_KEY
 from ottla.connect.connectors.changes.log_task import LogTask
 from ottla.connect.connectors.sql_sink.comparison import Comparison
-from ottla.connect.connectors.sql_sink.rows import omitted_columns, write_of
+from ottla.connect.connectors.sql_sink.rows import write_of
 from ottla.connect.connectors.sql_sink.target import Target
+from ottla.connect.connectors.upserts import Placeholder
 from ottla.connect.convert.json import JsonConverter
 from ottla.connect.convert.json_values import write_json
 from ottla.connect.runtime.parts import Parts
@@ -117,7 +118,7 @@ class Verification:
 
     def _folded(self, topic: str, settings: Mapping[str, str]) -> dict[bytes, dict[str, int]]:
         rows: dict[bytes, dict[str, int]] = {}
-        placeholder, deleted = self._source.config.unavailable_value_placeholder, dict[bytes, Any]()
+        placeholder, deleted = Placeholder(self._source.config.unavailable_value_placeholder), dict[bytes, Any]()
         for record in map(self._source.converters.from_kafka, _records(topic, settings)):
             key, row, headers = write_json(record.key), _row(record), {h.key: h.value for h in record.headers}
             if row is None:
@@ -130,7 +131,7 @@ class Verification:
             schema = record.value_schema and record.value_schema.field_schemas.get("after", record.value_schema)
             old_key = write_json(headers.get(OLD_KEY))
             earlier = deleted.pop(old_key, None) or rows.get(old_key) or rows.get(key, {})
-            kept = {name: earlier.get(name, 0) for name in omitted_columns(row, schema, placeholder)}
+            kept = {name: earlier.get(name, 0) for name in placeholder.columns(row, schema)}
             if record.key is not None:
                 rows[key] = {name: _digest(value) for name, value in row.items()} | kept
         return rows
