@@ -14,12 +14,13 @@ import pytest
 pytest.importorskip("pyarrow")
 import pyarrow as pa
 
-from ottla._schemas import batches
+from ottla._schemas import batches, stored
 from ottla._schemas.arrow import array_of
 from ottla._schemas.avro_codec import AvroCodec
 from ottla._schemas.batches import decode
 from ottla._schemas.inference import inferred
 from ottla._schemas.json_codec import JsonCodec
+from ottla._schemas.json_types import type_of_envelope
 from ottla._schemas.logical import INFINITE
 from ottla._schemas.protobuf_codec import ProtobufCodec
 from ottla._schemas.resolution import merged
@@ -237,3 +238,19 @@ def test_nulls_of_a_wide_record_count_towards_the_size_of_a_batch() -> None:
     codec = avro(record("R", all={"type": "array", "items": ["null", wide]}))
     with pytest.raises(ValueError, match="expands to more"):
         rows(codec, [codec.write({"all": [None] * 20_000})])
+
+
+def test_a_large_message_is_left_to_the_codec() -> None:
+    codec, note = protobuf("message R {string note = 1;}"), "x" * stored.MESSAGE_BYTES_MAX
+    with pytest.raises(stored.Undecided):
+        stored.from_protobuf(pa.array([codec.write({"note": note})[1:]]), codec.type)
+    assert rows(codec, [codec.write({"note": note})]) == [{"note": note}]
+
+
+def test_text_is_not_read_as_base64_after_its_field_became_a_decimal() -> None:
+    decimal = {"type": "bytes", "name": "org.apache.kafka.connect.data.Decimal", "parameters": {"scale": "2"}}
+    old, new = (
+        type_of_envelope({"type": "struct", "fields": [one | {"field": "n"}]}) for one in ({"type": "string"}, decimal)
+    )
+    assert rows(old, [b'{"n": "1234"}'], new) == [{"n": Decimal(1234)}]
+    assert rows(new, [b'{"n": "BOI="}', b'{"n": 12.50}'], new) == [{"n": Decimal("12.50")}] * 2

@@ -9,6 +9,7 @@ from typing import Any, Final
 import pyarrow as pa
 import pyarrow.compute as pc
 from msgspec import UNSET
+from msgspec.structs import replace
 
 from ottla._schemas.cells import TIMES, Budget, Cells, column_unit_ns, is_json_text, is_text_decimal, row_bytes
 from ottla._schemas.logical import logical_type
@@ -148,7 +149,8 @@ def resolved(array: Any, writer: Type, reader: Type, budget: Budget | None = Non
         return _repeated(array, writer, reader, budget)
     if (found := _scalars(array, writer, reader)) is not None:
         return found
-    return array_of(values_of(array, writer), reader, budget)
+    plain = replace(reader, is_connect=False, connect_name="")  # text is not Base64 here
+    return array_of(values_of(array, writer), plain, budget)
 
 
 def resolved_fields(array: Any, writer: Type, fields: tuple[Field, ...], budget: Budget) -> dict[str, Any]:

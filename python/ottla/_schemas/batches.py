@@ -183,6 +183,8 @@ def _as_stored(writer: Type, reader: Type) -> Type:
     """JSON describes itself, and may have fields that its schema lacks. The writer only says how Connect stored it."""
     if writer is reader or writer.is_connect or logical_type(writer) is not writer:
         return writer
+    if (reader.is_connect or logical_type(reader) is not reader) and writer.kind != "any":
+        return writer
     if writer.kind == reader.kind == "record":
         pairs = zip(reader.fields, counterparts(reader.fields, writer), strict=True)
         fields = (replace(field, type=_as_stored(old.type, field.type)) if old else field for field, old in pairs)
@@ -263,7 +265,10 @@ class _Source:
             found = stored.from_json(
                 payloads, self.wanted, strict=self._strict or (bool(self._codec) and self._is_checked)
             )
-        except (stored.Undecided, ValueError, pa.ArrowException, ImportError) as error:
+        except BaseException as error:
+            is_expected = isinstance(error, stored.Undecided | ValueError | pa.ArrowException | ImportError)
+            if not is_expected and type(error).__name__ != "PanicException":  # each Rust library has its own class
+                raise
             log.debug("Decoding each record of a batch", exc_info=error)
             return None
         if self._codec is not None and (not self._is_checked or _has_forbidden_null(found, self.wanted)):

@@ -27,6 +27,8 @@ from ottla._schemas.values import EXACT_MAX
 _END: Final = b"\xd5\xb3\x9a\xe7\xc1\x8d\xf2\x6b"
 _END_NUMBER: Final = -(sum((byte & 0x7F) << 7 * at for at, byte in enumerate(_END)) >> 1) - 1
 """An Avro long that follows each payload. It is read unchanged only if the value ends with the payload."""
+MESSAGE_BYTES_MAX: Final = 16 << 10
+"""Larger Protobuf messages are left to the codec, which limits their nesting."""
 _MESSAGES: Final = {
     "timestamp": {"seconds": "int64", "nanos": "int32"},
     "date": dict.fromkeys(("year", "month", "day"), "int32"),
@@ -122,6 +124,7 @@ def from_protobuf(payloads: Any, record: Type) -> Any:
     import ptars
     from google.protobuf import descriptor_pb2, descriptor_pool
 
+    _require(pc.less_equal(pc.binary_length(payloads), MESSAGE_BYTES_MAX))
     file = descriptor_pb2.FileDescriptorProto(name="stored.proto", syntax="proto2")  # where each field has presence
     name = _message(file, record.fields or (Field("", Type("boolean", wire="bool"), number=2**29 - 1),))
     described = descriptor_pool.DescriptorPool().AddSerializedFile(file.SerializeToString())

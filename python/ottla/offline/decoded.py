@@ -219,8 +219,11 @@ class Rows:
                 found = _writers(schemas, batches) + found
         if not latest or not found:
             return latest[0] if latest else _merged(found)
-        if not has_columns(latest[0]) or not (latest[0].wire or latest[1:]):
+        if not has_columns(latest[0]):
             return latest[0]
+        if not latest[0].wire:  # a JSON Schema has only its title as a name
+            others = [one for one in found if one.fields and one.connect_name not in ("", latest[0].connect_name)]
+            return _merged([*others, latest[0]]) if latest[0].fields else latest[0]
         versions = tuple(branch for type_ in latest for branch in branches_of(type_))
         kinds = latest[:1] if latest[0].wire != "message" else []
         for type_ in (branch for one in found for branch in branches_of(one) if branch.wire in ("record", "message")):
