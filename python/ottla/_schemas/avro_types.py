@@ -9,7 +9,7 @@ from typing import Any, Final
 from msgspec import UNSET
 from msgspec.structs import replace
 
-from ottla._schemas.logical import NANOSECONDS
+from ottla._schemas.logical import NANOSECONDS, precision_of
 from ottla._schemas.types import ANY, MS, US, Expansion, Field, Kind, Type, annotated, decimal_of, union_of
 
 _PRIMITIVES: Final[Mapping[str, Kind]] = {
@@ -22,7 +22,6 @@ _PRIMITIVES: Final[Mapping[str, Kind]] = {
     "long": "long",
     "string": "string",
 }
-_PRECISION: Final = "connect.decimal.precision"
 AVRO_LOGICAL: Final[Mapping[tuple[str, str], Type]] = {
     ("int", "date"): Type("date"),
     ("string", "uuid"): Type("uuid"),
@@ -83,8 +82,8 @@ class _Translation:
                 return Type("enum", symbols=tuple(avro["symbols"]), default_symbol=avro.get("default") or "")
             case "bytes" | "fixed" if avro.get("logicalType") == "decimal":
                 precision = avro.get("precision", 38)
-                if precision == 64 and "connect.name" in avro and _PRECISION not in avro.get("connect.parameters", ()):
-                    precision = 38  # Confluent's converter writes 64 if it does not know
+                if precision == 64 and "connect.name" in avro:  # Confluent's converter writes no less
+                    precision = precision_of(avro.get("connect.parameters"))
                 return Type("decimal", precision=precision, scale=avro.get("scale", 0))
         if base not in _PRIMITIVES:
             return ANY

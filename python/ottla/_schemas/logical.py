@@ -75,10 +75,15 @@ def logical_type(type_: Type) -> Type:
         return replace(meant, precision=0, scale=0)
     parameters = dict(type_.connect_parameters)
     try:
-        precision = int(parameters.get("connect.decimal.precision", 38))
-        return replace(meant, precision=precision, scale=int(parameters["scale"]))
+        return replace(meant, precision=precision_of(parameters), scale=int(parameters["scale"]))
     except (KeyError, ValueError):
         return type_
+
+
+def precision_of(parameters: Any) -> int:
+    """Return the digits of a decimal by the parameters of its Connect schema, or 38 if they do not say."""
+    text = str(parameters.get("connect.decimal.precision")) if isinstance(parameters, dict) else ""
+    return int(text) if text.isdecimal() else 38
 
 
 def reader_of(logical: Logical, scale: int = 0) -> Callable[[Any], Any]:

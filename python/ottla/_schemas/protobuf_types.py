@@ -13,6 +13,7 @@ from google.protobuf import descriptor_pb2, descriptor_pool, message_factory
 from msgspec import UNSET
 from msgspec.structs import replace
 
+from ottla._schemas.logical import precision_of
 from ottla._schemas.protobuf_imports import META, built_in
 from ottla._schemas.types import ANY, Expansion, Field, Kind, Type, annotated
 
@@ -132,7 +133,7 @@ def _element(field: Any, expansion: Expansion, enclosing: tuple[str, ...]) -> Ty
         return _TYPES[field.type]
     if field.message_type.full_name == DECIMAL:
         params = params_of(field.GetOptions())
-        precision = int(params.get("precision", 38)) if "scale" in params else 0
+        precision = int(params.get("precision", precision_of(params))) if "scale" in params else 0
         return Type("decimal", precision=precision, scale=int(params.get("scale", 0)), wire="message")
     if field.message_type.full_name in JSON_MESSAGES:
         return ANY

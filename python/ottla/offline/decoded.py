@@ -360,8 +360,8 @@ def _names(type_: Type) -> list[str]:
 
 def _merged(types: Iterable[Type]) -> Type:
     """Return a type for values of all these types. Avro records and Protobuf messages with other names are branches."""
-    found = NULL
-    for type_ in types:
+    found, *rest = [*types] or [NULL]
+    for type_ in rest:
         is_other = found.wire and type_.wire in ("record", "message") and branch_for(type_, (found,)) is None
         wider = merged(Type("union", parts=branches_of(found), wire="union") if is_other else found, type_)
         found = wider if width_of(wider) <= NODES_MAX else type_
