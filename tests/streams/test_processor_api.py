@@ -11,6 +11,7 @@ from ottla.streams import (
     Materialized,
     Processor,
     Record,
+    SessionWindows,
     StreamsBuilder,
     StreamsError,
     Topology,
@@ -195,3 +196,30 @@ def test_a_builder_can_build_again() -> None:
                 building.take(step)
             building.builder.build()
             assert building.builder.build().describe() == case["describe"], case["case"]
+
+
+def test_the_driver_returns_each_store_only_as_its_own_kind() -> None:
+    builder = StreamsBuilder()
+    grouped = builder.stream("A", **TEXT).group_by_key()
+    grouped.windowed_by(SessionWindows(inactivity_gap_ms=10, grace_ms=0)).count(Materialized(name="sessions"))
+    builder.add_state_store(stores.key_value_store("names", serdes.STRING, serdes.STRING))
+    builder.stream("N", **TEXT).process(Keep, "names")
+    builder.stream("T", **TEXT).to("B", **TEXT)
+    with TopologyTestDriver(builder.build()) as driver:
+        driver.create_input_topic("N", serdes.STRING, serdes.STRING).pipe_key_value_list([("1", "one"), ("2", "two")])
+        names = driver.get_key_value_store("names")
+        assert names is not None
+        assert (names.get("1"), names.approximate_num_entries()) == ("one", 2)
+        assert driver.get_session_store("sessions") is not None
+        for wrong in driver.get_window_store, driver.get_versioned_key_value_store, driver.get_key_value_store:
+            assert wrong("sessions") is None
+        source = driver.create_input_topic("T", serdes.STRING, serdes.STRING)
+        result = driver.create_output_topic("B", serdes.STRING, serdes.STRING)
+        source.pipe_input("k", "first")
+        source.advance_time(500)
+        source.pipe_input("k", "second")
+        assert result.get_queue_size() == 2
+        first, second = result.read_records_to_list()
+        assert second.timestamp - first.timestamp == 500
+        source.pipe_input("k", "third")
+        assert result.read_key_value() == ("k", "third")
