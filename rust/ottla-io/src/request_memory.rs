@@ -12,6 +12,7 @@ use std::collections::{HashMap, VecDeque};
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use ottla_plane::data_plane::{Options, SessionId};
+use ottla_plane::session::pipeline::Session;
 use parking_lot::Mutex;
 
 use crate::connections::Connections;
@@ -161,7 +162,7 @@ impl Connections {
         if !self.request_memory.is_full.load(Ordering::Relaxed) {
             return usize::MAX;
         }
-        let Some(frames) = self.core.session(session_id).map(|session| session.frames()) else {
+        let Some(frames) = self.core.session(session_id).map(Session::frames) else {
             return 0;
         };
         let (buffered_bytes, missing_bytes) = (frames.buffered_bytes(), frames.missing_bytes());
