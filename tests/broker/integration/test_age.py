@@ -122,7 +122,7 @@ def test_no_python_object_grows_with_the_names_that_were_used() -> None:
         def count_after(numbers: range) -> Counter[str]:
             for number in numbers:
                 use_once(broker, wire, number)
-            broker.clock.advance(minutes=5)
+            broker.clock.advance(minutes=2)  # past the expiry of ids, but not the periodic sweep of groups
             broker.freeze()
             try:
                 return census(broker.server)
@@ -137,7 +137,7 @@ def test_no_python_object_grows_with_the_names_that_were_used() -> None:
 
 @pytest.mark.soak
 def test_memory_levels_off(data_dir: Path) -> None:
-    """This also sees Rust's memory. Bounded caches and the metadata log's tail fill up in the first half."""
+    """This also sees Rust's memory. Bounded caches and the metadata log's tail fill up in the first 5000 rounds."""
     rounds = int(os.environ.get("SOAK_ROUNDS", "20000"))
     resident_bytes = []
     with BrokerProcess(data_dir, settings=SHORT_EXPIRY) as broker, connect(broker) as wire:

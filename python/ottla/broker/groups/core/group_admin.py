@@ -120,6 +120,7 @@ class GroupAdmin:
 
     def delete(self, group_ids: Sequence[str], caller: Caller) -> Outcome:
         """Delete empty groups and their offsets. Replies with a list of `DeletableGroupResult`."""
+        self._sweep()
         results = []
         tombstones: list[CoordinatorRecord] = []
         for group_id in dict.fromkeys(group_ids):
@@ -143,6 +144,12 @@ class GroupAdmin:
         self._history.remove({result.group_id for result in results if result.error_code is ErrorCode.NONE})
         return Outcome().write_each(tombstones, Reply(caller.token, results))
 
+    def _sweep(self) -> None:
+        """Free the memory of the groups whose deletion is committed."""
+        self._table.offsets.sweep()
+        for groups in self._table.modern:
+            groups.sweep()
+
     def expire(self, now: Instant, out: Outcome, *, writes_max: int) -> bool:
         """Delete expired offsets, and empty groups that have no offsets left, until `out` has `writes_max` writes.
 
@@ -150,9 +157,7 @@ class GroupAdmin:
             Whether the round is complete. If not, the next call continues it.
         """
         if not self._unchecked:
-            self._table.offsets.sweep()
-            for groups in self._table.modern:
-                groups.sweep()
+            self._sweep()
             with_offsets = [*self._table.consumers, *self._table.streams]
             self._unchecked = [*self._table.groups, *(group.group_id for group in with_offsets)]
         while self._unchecked and len(out.writes) < writes_max:
