@@ -16,7 +16,7 @@ import trio
 
 from ottla._common.backoff import backoff
 from ottla._objects.store import ObjectMissing
-from ottla.broker.controller.core.tiering_control import Holding, HoldingsRequest, HoldingsResponse
+from ottla.broker.metadata.core.holdings import Holding, HoldingsRequest, HoldingsResponse
 from ottla.broker.observability.event_log import EventLog
 from ottla.broker.remote.bucket import concurrently
 from ottla.broker.remote.context import Context

@@ -13,7 +13,10 @@ import trio
 import ottla
 from ottla._objects.directory import DirectoryStore
 from ottla._objects.store import StoreError
+from ottla.broker.remote.core import policy
+from ottla.broker.remote.core.manifest import Manifest
 from ottla.broker.remote.janitor import Janitor
+from ottla.broker.remote.recall import Recall
 from ottla.client import EARLIEST, NewTopic, ResourceType, TopicPartition
 from ottla.client.sync import Admin, Producer
 from ottla.errors import KafkaError
@@ -247,3 +250,29 @@ def test_a_replica_that_has_missed_a_tombstone_does_not_keep_its_key(bucket: Pat
         wait_until(lambda: "t" in newest_snapshot(bucket).topic_ids and not has_objects(bucket))
         leader.stop()
         assert [record.key for record in follower.records("t") if record.key != b"filler"] == [b"kept"]
+
+
+def test_a_recall_of_several_segments_survives_a_crash(
+    bucket: Path, settings: dict[str, str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    step, pairs = Recall._step, [(value[:5], value) for value in numbered(30)]
+
+    async def only_once(recall: Recall, manifest: Manifest) -> bool:
+        await step(recall, manifest)
+        await trio.sleep_forever()
+
+    monkeypatch.setattr(policy, "RECALLED_BYTES", 1)
+    with ottla.embedded(settings=settings) as broker:
+        broker.create_topic("t", configs=TIERED | {"cleanup.policy": "compact", "min.compaction.lag.ms": "3600000"})
+        for offset, pair in enumerate(pairs):
+            write(broker.bootstrap_servers, pair)
+            wait_offloaded(broker.admin, "t", offset - 3)
+        wait_offloaded(broker.admin, "t", 27)
+        with monkeypatch.context() as patched:
+            patched.setattr(Recall, "_step", only_once)
+            alter(broker.admin, OFF)
+            wait_until(lambda: 0 < listed(broker.admin, "t", EARLIEST_LOCAL) < 27)
+            broker.kill()
+        broker.start()
+        wait_until(lambda: "t" in newest_snapshot(bucket).topic_ids and not has_objects(bucket))
+        assert table(broker) == pairs

@@ -62,9 +62,10 @@ from ottla.broker.controller.core.quota_control import QuotaControl
 from ottla.broker.controller.core.reassignment_control import ReassignmentControl
 from ottla.broker.controller.core.replication_control import ReplicationControl
 from ottla.broker.controller.core.result import ControllerResult, RandomSource
-from ottla.broker.controller.core.tiering_control import HoldingsRequest, TieringControl
+from ottla.broker.controller.core.tiering_control import TieringControl
 from ottla.broker.controller.core.token_control import ExpireTokensRequest, TokenControl, TokenRequest
 from ottla.broker.metadata.core.delta import MetadataDelta
+from ottla.broker.metadata.core.holdings import HoldingsRequest
 from ottla.broker.metadata.core.image import BrokerRegistration, MetadataImage
 from ottla.broker.metadata.core.records import (
     BrokerRegistrationChangeRecord,

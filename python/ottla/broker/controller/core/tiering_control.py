@@ -9,35 +9,14 @@ from __future__ import annotations
 
 import uuid
 
-from msgspec import Struct
-
 from ottla.broker.config import TOPIC_KEYS, ResourceType, topic_setting
 from ottla.broker.config.bucket import TIERING_EPOCH, is_leaving, tiering_changes
 from ottla.broker.controller.core.configuration_control import ConfigurationControl
 from ottla.broker.controller.core.result import ControllerResult
 from ottla.broker.metadata.core.delta import MetadataDelta
+from ottla.broker.metadata.core.holdings import Holding, HoldingsRequest, HoldingsResponse
 from ottla.broker.metadata.core.image import TopicImage
 from ottla.broker.metadata.core.records import NO_LEADER, ConfigRecord
-
-
-class Holding(Struct, frozen=True, kw_only=True, array_like=True):
-    """A replica has all records from `offset` on. That counts only while the two counters are current."""
-
-    topic_id: uuid.UUID
-    partition: int
-    partition_epoch: int
-    tiering_changes: int
-    offset: int
-
-
-class HoldingsRequest(Struct, frozen=True, kw_only=True):
-    broker_id: int
-    holdings: tuple[Holding, ...]
-
-
-class HoldingsResponse(Struct, frozen=True, kw_only=True):
-    offsets: tuple[int | None, ...]
-    """For each holding, the offset from which all replicas must have the records; None if it did not count."""
 
 
 class TieringControl:
