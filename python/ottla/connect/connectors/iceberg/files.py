@@ -48,7 +48,7 @@ OWN_NAME: Final = re.compile(
 sequence number of the oldest. It has the form of a UUID, because SeaweedFS's table buckets accept no other manifests.
 """
 ROW_GROUP_BYTES: Final = 32 << 20
-KEYED_COLUMN_BYTES: Final = 512 << 10
+KEYED_COLUMN_BYTES: Final = 256 << 10
 """The size of the largest column in a row group of an upsert table. Reading one unchanged value decodes that much."""
 _BOUND_BYTES_MAX: Final = 64
 _BOUNDS: Final = {"INT32": struct.Struct("<i"), "INT64": struct.Struct("<q"), "BOOLEAN": struct.Struct("?")}
@@ -87,7 +87,9 @@ def encode(
     """Write record batches as Parquet, with the columns and the field ids of `schema`."""
     out, group, group_bytes = pa.BufferOutputStream(), [], 0
     options = {"dictionary_pagesize_limit": 1 << 17, "write_statistics": list(_with_statistics(schema))}
-    with pq.ParquetWriter(out, schema, compression="zstd", store_schema=False, **options) as w:
+    with pq.ParquetWriter(
+        out, schema, compression="zstd", store_schema=False, use_dictionary=not is_keyed, **options
+    ) as w:
 
         def write() -> None:
             table = pa.Table.from_batches(group)
