@@ -11,6 +11,7 @@ from typing import Any
 
 import pytest
 
+from ottla._schemas.cells import Budget
 from ottla.connect import api
 from ottla.connect.connectors.files.commits import Commits
 from ottla.connect.connectors.files.local import LocalConfig, LocalStore, LocalTask
@@ -186,7 +187,7 @@ def test_a_field_name_that_cannot_be_written_rejects_only_its_record(tmp_path: P
 
 @pytest.mark.parametrize("suffix", ["avro", "parquet"])
 def test_lists_of_wide_structs_are_bounded(tmp_path: Path, suffix: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("ottla.connect.connectors.footprint.CELLS_MAX", 1000)
+    monkeypatch.setattr("ottla.connect.connectors.files.formats.Budget", lambda: Budget(16_000))
     wide = {f"f{number}": 1 for number in range(50)}
     long = [{"f0": 1}] * 100
     values = [{"a": [wide, *long]}, {"a": long}, {"a": [wide] * 15}, {"a": [wide] * 15}]

@@ -122,7 +122,7 @@ def test_a_record_that_does_not_fit_is_reported_and_changes_no_column(
     bad = {
         "'id' has the type string": {"new": 1, "id": "x"},
         "'id' has the type boolean": {"id": True},
-        "cannot hold the earlier values exactly": {"id": 0.5},
+        "long without rounding": {"id": 0.5},
         "does not fit its column": {"new": 1, "id": 2**63},
         "surrogate": {"new": "\ud800"},
         "'ID' has the name of another": {"ID": 1},
@@ -331,7 +331,7 @@ def test_a_list_of_wide_structs_is_rejected_before_it_expands(topic: Topic, tmp_
         topic.add({"a": dict(enumerate(elements)) if in_map else elements}, schema=schema)
     ((offset, error),) = sync(topic, tmp_path)
     assert offset == 1
-    assert "expand to more than" in error
+    assert "'a' expands to more than" in error
     assert [len(row["a"]) for row in tables.values(tables.by_pyiceberg(tmp_path))] == [1, 2]
 
 
@@ -350,7 +350,7 @@ def test_new_fields_do_not_expand_earlier_lists_without_bound(topic: Topic, tmp_
 def test_a_list_whose_field_names_never_repeat_is_rejected(topic: Topic, tmp_path: Path) -> None:
     topic.add({"a": [{f"f{number}": 1} for number in range(20_000)]})
     ((_, error),) = sync(topic, tmp_path)
-    assert "more than 2000 columns" in error
+    assert "too many fields" in error
 
 
 def test_infinite_times_sort_around_all_others(topic: Topic, tmp_path: Path) -> None:
@@ -439,3 +439,20 @@ def test_a_deletion_by_pyiceberg_keeps_the_nulls(topic: Topic, tmp_path: Path, c
     scan = table_at(tmp_path).scan(row_filter=condition)
     matches_all = visitors._StrictMetricsEvaluator(scan.projection(), scan.row_filter).eval
     assert [matches_all(task.file) for task in table_at(tmp_path).scan().plan_files()] == [False, False]
+
+
+def test_a_struct_of_zeros_is_no_placeholder(topic: Topic, tmp_path: Path) -> None:
+    point = struct({"x": api.INT32})
+    for x in (1, 0):
+        topic.add({"at": {"x": x}, "path": [{"x": x}]}, b"k", struct({"at": point, "path": api.array(point)}))
+    assert sync(topic, tmp_path, upsert=True) == []
+    assert read(tmp_path) == [{"at": {"x": 0}, "path": [{"x": 0}]}]
+
+
+def test_earlier_rows_get_the_default_of_a_new_field(topic: Topic, tmp_path: Path) -> None:
+    old, new = struct({"n": api.INT32}), struct({"n": api.INT32, "unit": api.optional(api.STRING, default="g")})
+    for batch in ([({"n": 1}, old), (None, old)], [({"n": 2}, old), ({"n": 3, "unit": None}, new)], [({"n": 4}, old)]):
+        for value, schema in batch:
+            topic.add(value, schema=schema)
+        assert sync(topic, tmp_path) == []
+    assert [tuple(row.values()) for row in read(tmp_path)] == [(1, "g"), (None, None), (2, "g"), (3, None), (4, "g")]

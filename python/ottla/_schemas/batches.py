@@ -17,7 +17,7 @@ from ottla._schemas import stored
 from ottla._schemas.arrow import array_of, arrow_type, resolved, resolved_fields, struct_of
 from ottla._schemas.cells import Budget, row_bytes
 from ottla._schemas.codec import Codec
-from ottla._schemas.framing import SchemaId, is_framed, split_id
+from ottla._schemas.framing import ID_HEADERS, SchemaId, framed, is_framed, split_id
 from ottla._schemas.logical import logical_type
 from ottla._schemas.resolution import (
     BRANCH,
@@ -65,7 +65,7 @@ def decode(
     budget = Budget(EXPANDED_BYTES_MAX + 16 * payloads.nbytes)
     budget.spend(len(payloads) * row_bytes(row))
     parts = []
-    for writer, indexes, positions, group in _by_writer(codec or reader, payloads):
+    for writer, indexes, positions, group in by_writer(codec or reader, payloads):
         source = _Source(codec if isinstance(codec, Codec) else None, indexes, writer, reader, row, strict)
         parts.append((positions, _rows(source.column(group, budget), source.wanted, reader, row, budget)))
     if not row.fields:
@@ -76,7 +76,22 @@ def decode(
 
 def writer_types(codec: Codec, payloads: Any) -> list[Type]:
     """Return the types of a binary column of payloads. A Protobuf schema can have several."""
-    return [writer for writer, *_ in _by_writer(codec, payloads)]
+    return [writer for writer, *_ in by_writer(codec, payloads)]
+
+
+def with_ids(batch: Any, *, is_key: bool = False) -> Any:
+    """Return the keys or the values, with the schema ids of their headers in front."""
+    column, headers = batch["key" if is_key else "value"], batch["headers"]
+    entries = headers.flatten()
+    if not len(entries) or not (is_id := pc.equal(entries.field("key"), ID_HEADERS[is_key])).true_count:
+        return column
+    ids = entries.field("value").filter(is_id)
+    distinct = pc.unique(ids)
+    prefixes = pa.array([framed(b"", [(ID_HEADERS[is_key], one)], is_key) for one in distinct.to_pylist()], pa.binary())
+    owners, rows = pc.list_parent_indices(headers).filter(is_id), pc.indices_nonzero(pa.repeat(True, len(column)))
+    last = ids[::-1].take(pc.index_in(rows.cast(pa.int64()), owners[::-1]))
+    found = prefixes.take(pc.index_in(last, distinct, skip_nulls=True)).fill_null(b"")
+    return pc.binary_join_element_wise(found, column, pa.scalar(b""))
 
 
 def by_schema(values: Any) -> Iterator[tuple[SchemaId | None, Any, Any]]:
@@ -120,7 +135,9 @@ def _groups(values: Any, prefix_of: Callable[[bytes], bytes | None]) -> Iterator
         yield prefix or b"", found, pc.binary_replace_slice(group, 0, len(prefix), b"") if prefix else group
 
 
-def _by_writer(codec: Codec | Type, payloads: Any) -> Iterator[tuple[Type, bytes, Any, Any]]:
+def by_writer(codec: Codec | Type, payloads: Any) -> Iterator[tuple[Type, bytes, Any, Any]]:
+    """Group payloads by type. Yield the type, Protobuf's indexes, the positions, and the rest of the payloads."""
+
     def indexes_of(payload: bytes) -> bytes:
         if isinstance(codec, Type) or codec.format != "PROTOBUF":
             return b""

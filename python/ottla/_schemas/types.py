@@ -30,7 +30,7 @@ _DETAILS: Final = {"connect.type": str, "connect.version": int, "connect.doc": s
 _EXACT: Final = Context(prec=100_000)
 
 
-class Field(Struct, frozen=True):
+class Field(Struct, frozen=True, omit_defaults=True):
     """A field of a record. `default` is in the form of JSON input, or `UNSET`."""
 
     name: str
@@ -43,7 +43,7 @@ class Field(Struct, frozen=True):
     """The Protobuf oneof that the field is a member of."""
 
 
-class Type(Struct, frozen=True):
+class Type(Struct, frozen=True, omit_defaults=True):
     """A type. The kind `recursion` stands for the enclosing record of the same name, and `json` for JSON in text."""
 
     kind: Kind

@@ -19,9 +19,9 @@ from msgspec.structs import replace
 from ottla._common import fast_json
 from ottla._native import ConsumerRecord, RecordSlice
 from ottla._schemas.arrow import arrow_type, type_of_arrow, values_of
-from ottla._schemas.batches import by_schema, decode, exact_json, gathered, writer_types
+from ottla._schemas.batches import by_schema, decode, exact_json, gathered, with_ids, writer_types
 from ottla._schemas.cells import TooLarge
-from ottla._schemas.framing import ID_HEADERS, SchemaId, framed, is_framed, split_id
+from ottla._schemas.framing import SchemaId, is_framed, split_id
 from ottla._schemas.inference import inferred
 from ottla._schemas.json_types import type_of_envelope
 from ottla._schemas.logical import LOGICAL
@@ -124,21 +124,6 @@ def sample_of(batches: Iterator[Any]) -> list[Any]:
     return [batch for batch in found if batch.num_rows]
 
 
-def _with_ids(batch: Any, *, is_key: bool = False) -> Any:
-    """Return the keys or the values, with the schema ids of their headers in front."""
-    column, headers = batch["key" if is_key else "value"], batch["headers"]
-    entries = headers.flatten()
-    if not len(entries) or not (is_id := pc.equal(entries.field("key"), ID_HEADERS[is_key])).true_count:
-        return column
-    ids = entries.field("value").filter(is_id)
-    distinct = pc.unique(ids)
-    prefixes = pa.array([framed(b"", [(ID_HEADERS[is_key], one)], is_key) for one in distinct.to_pylist()], pa.binary())
-    owners, rows = pc.list_parent_indices(headers).filter(is_id), pc.indices_nonzero(pa.repeat(True, len(column)))
-    last = ids[::-1].take(pc.index_in(rows.cast(pa.int64()), owners[::-1]))
-    found = prefixes.take(pc.index_in(last, distinct, skip_nulls=True)).fill_null(b"")
-    return pc.binary_join_element_wise(found, column, pa.scalar(b""))
-
-
 class Rows:
     """Converts the records of one topic to rows. The constructor blocks to determine the columns.
 
@@ -169,7 +154,7 @@ class Rows:
         is_registry_assumed: bool = False,
     ) -> None:
         self._topic, self._records, self._sample = topic, records, sample
-        values = [value for batch in sample for value in _with_ids(batch).to_pylist()]
+        values = [value for batch in sample for value in with_ids(batch).to_pylist()]
         self._schemas = None if is_registry_assumed and not _are_framed(values) else schemas
         try:
             self._type, self._decode_plain = self._find_type(values)
@@ -265,7 +250,7 @@ class Rows:
         names = {name: self._fields[name].name for name in schema.names if name in self._fields}
         columns = {}
         if names or "_value" not in schema.names:
-            rows = self._values(_with_ids(batch), set(names.values()))
+            rows = self._values(with_ids(batch), set(names.values()))
             columns = {name: _cast(rows[field], schema.field(name)) for name, field in names.items()}
         for name in schema.names:
             if name not in columns:
@@ -285,7 +270,7 @@ class Rows:
         return _gathered(parts, len(values), self._type, names)
 
     def _keys(self, batch: Any) -> Any:
-        keys = _with_ids(batch, is_key=True)
+        keys = with_ids(batch, is_key=True)
         with suppress(pa.ArrowInvalid):
             if not any(pc.starts_with(keys, start).true_count for start in ("\0", "\1", '{"schema"')):
                 return keys.cast(pa.string())
@@ -339,7 +324,7 @@ def _writers(schemas: Schemas, batches: Iterable[Any]) -> list[Type]:
     found: dict[SchemaId, dict[str, Type]] = {}
     size_bytes = 0
     for batch in batches:
-        for schema_id, _, payloads in islice(by_schema(_with_ids(batch)), SCHEMAS_MAX):
+        for schema_id, _, payloads in islice(by_schema(with_ids(batch)), SCHEMAS_MAX):
             with suppress(ValueError):  # reported when the record is decoded
                 if schema_id is not None and (schema_id in found or len(found) < SCHEMAS_MAX):
                     types = found.setdefault(schema_id, {})

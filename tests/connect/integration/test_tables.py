@@ -15,20 +15,32 @@ from typing import Any
 import pydantic
 import pytest
 
+from ottla import embedded
+from ottla._schemas.cells import Budget
 from ottla._schemas.client import run
 from ottla._schemas.core import Registry
 from ottla._schemas.framing import with_id
 from ottla.client import NewTopic, TopicPartition, serializers
 from ottla.client.sync import Admin, Consumer, Producer
 from ottla.connect import api
+from ottla.connect.connectors.files.config import FilesConfig
+from ottla.connect.connectors.files.formats import Encoder
 from ottla.connect.pipeline import configured
+from ottla.testing.embedded import EmbeddedBroker
 from tests.kit import tables
 from tests.kit.commands import Ottla, Ran, ottla
 from tests.kit.connect_worker import alone
 from tests.kit.operating import OTTLA
+from tests.kit.sinks import records_of, rows_of
 from tests.kit.waiting import wait_until
 
 __all__ = ["ottla"]
+
+
+@pytest.fixture(scope="module")
+def broker() -> Iterator[EmbeddedBroker]:
+    with embedded(registry=True) as running:
+        yield running
 
 
 class Lab:
@@ -248,8 +260,8 @@ def test_the_connector_follows_the_topic_and_replays_its_dead_letters(lab: Lab, 
 def test_records_that_expand_are_committed_before_the_end_of_their_batch(
     lab: Lab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    for name in ("footprint.CELLS_MAX", "iceberg.rows.CELLS_MAX"):
-        monkeypatch.setattr(f"ottla.connect.connectors.{name}", 10_000)
+    monkeypatch.setattr(Budget.__init__, "__defaults__", (250_000,))
+    monkeypatch.setattr("ottla._schemas.batches.EXPANDED_BYTES_MAX", 250_000)
     monkeypatch.setattr("ottla.connect.connectors.iceberg.task.EXPANDED_BYTES_MAX", 0)
     lab.write({"a": [{f"f{number}": 1 for number in range(50)}]})
     lab.synced()
@@ -299,7 +311,9 @@ def test_valid_records_of_other_producers_fit_and_invalid_ones_do_not(lab: Lab, 
     (login := tmp_path / "registry.properties").write_text("basic.auth.user.info=ann:secret")
     assert "-0@6: the bytes do not match" in lab.failure("--registry", registry, "--registry-config", str(login))
     rows = [{name: value for name, value in row.items() if value is not None} for row in tables.read(lab.location)]
-    assert rows == [{"at": at, "u": "1"}, {"at": at, "u": "a"}, {"a": 1}, {"at": at}, {"big": 2**64 - 1}, {"a": 2}]
+    assert [row.pop("_type", None) for row in rows] == ["R", "R", "A", "B", "M", None]
+    assert [row.pop("u") for row in rows[:2]] == [{"int": 1, "string": None}, {"int": None, "string": "a"}]
+    assert rows == [{"at": at}, {"at": at}, {"a": 1}, {"at": at}, {"big": 2**64 - 1}, {"a": 2}]
 
 
 def test_a_row_keeps_its_large_values_when_its_key_changes(lab: Lab) -> None:
@@ -325,3 +339,75 @@ def test_an_upsert_table_with_a_file_above_1_mib_survives_a_restart(lab: Lab) ->
     assert max(file.stat().st_size for file in lab.location.glob("data/*")) > 1 << 20
     lab.write(update := {"n": 7, "text": "new"}, keys=[b"7"])
     assert lab.synced("--upsert") == [*rows[:7], *rows[8:], update]
+
+
+def avro_record(name: str, **fields: Any) -> dict[str, Any]:
+    parts = [{"name": key, **(part if "aliases" in part else {"type": part})} for key, part in fields.items()]
+    return {"type": "record", "name": name, "fields": parts}
+
+
+@pytest.mark.parametrize("order", [[[0], [1], [0]], [[1], [0, 0]], [[1, 0, 0]]], ids=str)
+@pytest.mark.parametrize("is_converted", [False, True], ids=["in batches", "one by one"])
+@pytest.mark.parametrize("serde_of", [serializers.avro, serializers.protobuf])
+def test_a_column_follows_its_field_in_any_order_of_versions(
+    tmp_path: Path, ottla: Ottla, broker: EmbeddedBroker, serde_of: Any, order: list[list[int]], is_converted: bool
+) -> None:
+    lab = Lab(broker.bootstrap_servers, f"versions-{tmp_path.name}", tmp_path, ottla)
+    schemas: list[Any] = [
+        avro_record("M", n="int", text="bytes"),
+        avro_record("M", total={"type": "long", "aliases": ["n"]}, text="string"),
+    ]
+    if serde_of is serializers.protobuf:
+        fields = "int32 n = 1; bytes text = 2;", "int64 total = 1; string text = 2;"
+        schemas = [f'syntax = "proto3"; message M {{ {each} }}' for each in fields]
+    values = {"n": 100, "text": b"hello"}, {"total": 5, "text": "é"}
+    written = [
+        serde_of(broker.registry_url, schema, subject=f"{lab.topic}-{at}").serialize(value)
+        for at, (schema, value) in enumerate(zip(schemas, values, strict=True))
+    ]
+    transform = "--config", "transforms=r", "--config", "transforms.r.type=TimestampRouter"
+    for versions in order:
+        lab.write(*(written[version] for version in versions))
+        rows = lab.synced("--registry", broker.registry_url, *transform * is_converted)
+    assert rows == [({"total": 100, "text": "hello"}, values[1])[version] for part in order for version in part]
+
+
+def test_each_kind_of_record_keeps_its_name_and_its_fields(
+    tmp_path: Path, ottla: Ottla, broker: EmbeddedBroker
+) -> None:
+    lab, url = Lab(broker.bootstrap_servers, "kinds", tmp_path, ottla), broker.registry_url
+
+    def write(fee: str, *payloads: bytes) -> tables.Rows:
+        text = f'syntax = "proto3"; message In {{ int32 n = 1; }} message Out {{ int32 {fee} = 1; int32 n = 2; }}'
+        schema_id = run(Registry([url]).schema_id(f"kinds-{fee}", text, "PROTOBUF", register=True))
+        lab.write(*(with_id(schema_id, payload) for payload in payloads))
+        return lab.synced("--registry", url)
+
+    deposit, withdrawal = b"\0\x08\5", b"\2\2\x08\1\x10\7"
+    write("fee", deposit)
+    write("fee", withdrawal, deposit)
+    expected = {"n": 5, "cost": None, "_type": "In"}, {"n": 7, "cost": 1, "_type": "Out"}
+    assert write("cost", withdrawal) == [*expected, *expected]
+
+
+def test_a_schema_of_properties_and_alternatives(tmp_path: Path, ottla: Ottla, broker: EmbeddedBroker) -> None:
+    lab, number = Lab(broker.bootstrap_servers, "alternatives", tmp_path, ottla), {"type": "integer"}
+    alternatives = [{"properties": {name: number}, "required": [name]} for name in "ab"]
+    schema = {"type": "object", "properties": {"id": number}, "oneOf": alternatives}
+    serde = serializers.json_schema(broker.registry_url, schema, subject="alternatives-value")
+    lab.write(*map(serde.serialize, ({"id": 1, "a": 2}, {"id": 3, "b": 4})))
+    assert lab.synced("--registry", broker.registry_url) == [{"id": 1, "a": 2, "b": None}, {"id": 3, "a": None, "b": 4}]
+
+
+@pytest.mark.parametrize("name", ["AvroConverter", "AutoConverter"])
+def test_parquet_files_have_avros_types(tmp_path: Path, broker: EmbeddedBroker, name: str) -> None:
+    wide = {"type": "bytes", "logicalType": "decimal", "precision": 65, "scale": 30}
+    branches = [avro_record(branch, amount="int") for branch in ("In", "Out")]
+    schema = avro_record("R", at={"type": "long", "logicalType": "timestamp-micros"}, wide=wide, move=branches)
+    at, number = datetime(2026, 1, 2, 3, 4, 5, 678901, UTC), f"{'9' * 35}.{'1' * 30}"
+    data = serializers.avro(broker.registry_url, schema, subject="parquet-value").serialize(
+        {"at": at, "wide": Decimal(number), "move": ("Out", {"amount": 1})}
+    )
+    found, value = configured(name, "converter", {"schema.registry.url": broker.registry_url}).from_bytes("t", data)
+    ((_, file),) = Encoder(FilesConfig(format="parquet")).files(records_of([value], found), print)
+    assert rows_of({".parquet": file}) == [{"at": at, "wide": number, "move": {"In": None, "Out": {"amount": 1}}}]

@@ -31,6 +31,7 @@ from ottla.connect.api import (
 )
 from ottla.connect.connectors.certificates import TRUSTED
 from ottla.connect.connectors.templates import record_id
+from ottla.connect.connectors.values import as_json
 from ottla.connect.convert.json_values import write_json
 from ottla.connect.settings import other_security_keys
 
@@ -235,9 +236,9 @@ class HttpSinkTask(HttpTask[HttpSinkConfig]):
 
     async def send(self, records: Sequence[SinkRecord]) -> None:
         key = ",".join(record_id(record, self.context, "-") for record in records)
-        value = records[0].value if records else None
+        value = as_json(records[0].value, records[0].value_schema) if records else None
         if self.config.batch_size > 1:
-            key, value = hashlib.sha256(key.encode()).hexdigest(), [record.value for record in records]
+            key, value = hashlib.sha256(key.encode()).hexdigest(), [as_json(r.value, r.value_schema) for r in records]
         if isinstance(value, bytes):
             content, kind = value, "application/octet-stream"
         elif isinstance(value, str):

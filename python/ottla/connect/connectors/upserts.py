@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from ottla._common.fast_json import loads
 from ottla._schemas.keys import Shape, key_change
-from ottla.connect.api import BOOLEAN, BYTES, STRING, DataError, Schema, Setting, SinkRecord, array
+from ottla.connect.api import BOOLEAN, BYTES, STRING, DataError, Schema, SchemaType, Setting, SinkRecord, array
 from ottla.connect.connectors.changes.envelope import NEW_KEY, OLD_KEY
 from ottla.connect.connectors.changes.types import unavailable
 from ottla.connect.schema import PerSchema
@@ -22,6 +22,15 @@ ON_KEY_CHANGE: Final = Setting(
 )
 _KINDS: Final = {"int": "number", "float": "number", "Decimal": "number", "str": "text", "UUID": "text", "NoneType": ""}
 _KEY_FIELDS_MAX: Final = 100
+
+
+def _has_placeholder(schema: Schema) -> bool:
+    """A struct has one only in the bytes of a decimal or a geometry. Without those it would be a plausible value."""
+    if schema.type is SchemaType.STRUCT:
+        return any(field.name in ("value", "wkb") and field.schema.type is SchemaType.BYTES for field in schema.fields)
+    if schema.type is SchemaType.ARRAY:
+        return schema.element is not None and (not schema.element.fields or _has_placeholder(schema.element))
+    return schema.type in (SchemaType.STRING, SchemaType.BYTES, SchemaType.MAP)
 
 
 class Placeholder:
@@ -40,7 +49,7 @@ class Placeholder:
         self._nested = [*([each] for each in scalars), list(data), unavailable(array(BOOLEAN), setting), uuids]
         self._nested.append({text: text})
         self._forms = PerSchema(
-            lambda row: [(f.name, form) for f in row.fields if (form := unavailable(f.schema, setting)) is not None]
+            lambda row: [(f.name, unavailable(f.schema, setting)) for f in row.fields if _has_placeholder(f.schema)]
         )
         self.marks = {data, text.encode(), json.dumps(text)[1:-1].encode(), b64encode(data), uuids[0].encode()}
         self.lengths = len(data), 8 * len(data)

@@ -18,9 +18,7 @@ from ottla._native import RecordSlice
 from ottla.client import EARLIEST, Consumer, OffsetsClient, TopicPartition
 from ottla.client.lowlevel import check_positions
 from ottla.connect.api import ConnectError, SinkRecord, SinkTask
-from ottla.connect.convert.json import JsonConverter
-from ottla.connect.convert.primitive import BytesConverter, StringConverter
-from ottla.connect.pipeline import ServiceError, StageError
+from ottla.connect.pipeline import Converters, ServiceError, StageError
 from ottla.connect.runtime import sink
 from ottla.connect.runtime.calls import Calls, Retries, stop_task
 from ottla.connect.runtime.parts import Parts
@@ -63,13 +61,8 @@ class TopicSinkTask(SinkTask[C]):
         """Raise `ConnectError`, or return to continue with the records that the topic still has."""
         raise NotImplementedError
 
-    def put_json(self, records: RecordSlice, key_prefixes: Sequence[bytes]) -> bool:
-        """Take unconverted records, whose values may be plain JSON. Return False to receive all of them by `put`.
-
-        Args:
-            records: The records.
-            key_prefixes: A key that begins with one of these needs its converter.
-        """
+    def put_batch(self, records: RecordSlice, converters: Converters) -> bool:
+        """Take unconverted records, if there are no transforms. Return False to receive all of them by `put`."""
         raise NotImplementedError
 
     def advance(self, positions: Mapping[TopicPartition, Position]) -> None:
@@ -84,20 +77,6 @@ class TopicSinkTask(SinkTask[C]):
 def open_consumer(settings: Mapping[str, str]) -> Consumer:
     """Create the consumer for `TopicSinkRunner`, for `async with`."""
     return Consumer({**CONSUMER_DEFAULTS, **settings, **CONSUMER_REQUIRED}, enable_auto_commit=False)
-
-
-def _key_prefixes(parts: Parts) -> Sequence[bytes] | None:
-    """Return the prefixes of keys that need their converter. None means that every record needs the converters."""
-    from ottla.connect.auto_converter import ENVELOPE, AutoConverter
-
-    key, value = parts.converters.key, parts.converters.value
-    is_plain = isinstance(value, AutoConverter) or (type(value) is JsonConverter and not value.has_schemas)
-    if len(parts.transforms) or not is_plain:
-        return None
-    if isinstance(key, AutoConverter):
-        return (ENVELOPE, b"\0") if key.has_registry else (ENVELOPE,)
-    is_utf8 = type(key) is StringConverter and key.from_bytes("", "é".encode())[1] == "é"
-    return () if is_utf8 or type(key) is BytesConverter else (b"",)
 
 
 class TopicSinkRunner:
@@ -121,7 +100,6 @@ class TopicSinkRunner:
             timeout_ms=parts.common["errors.retry.timeout"], delay_ms_max=parts.common["errors.retry.delay.max.ms"]
         )
         (self._topic,) = parts.common["topics"]
-        self._key_prefixes = _key_prefixes(parts)
         self._calls, self._stop, self._scope = Calls(), trio.Event(), trio.CancelScope()
         self._partitions: list[TopicPartition] = []
         self._deleted_ids: set[str] = set()
@@ -274,7 +252,7 @@ class TopicSinkRunner:
 
     async def _put(self, batch: RecordSlice) -> bool:
         """Pass records to the task. Return False if a commit in between has voided the rest of them."""
-        if self._key_prefixes is not None and await self._call(self._task.put_json, batch, self._key_prefixes):
+        if not len(self._parts.transforms) and await self._call(self._task.put_batch, batch, self._parts.converters):
             return True
         records: list[SinkRecord] = []
         failure: tuple[StageError, Any] | None = None

@@ -43,6 +43,8 @@ def _escaped(text: str) -> str:
 
 @dataclass(frozen=True, kw_only=True)
 class FilesConfig:
+    is_compatible: ClassVar[bool] = False
+    """Whether JSON has dates and times as numbers, as in Confluent's connectors."""
     unsupported: ClassVar[Mapping[str, tuple[str, ...]]] = {
         "avro.codec": ("deflate",),
         "directory.delim": ("/",),

@@ -4,183 +4,154 @@ from __future__ import annotations
 
 import csv
 import io
+import json
+import os
 import re
-from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import replace
-from datetime import date, datetime, time
-from itertools import chain
+import zlib
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
+from dataclasses import replace as replace_schema
 from typing import Any, Final
 
-from ottla.connect import schema as schemas
-from ottla.connect.api import DataError, Schema, SchemaType, SinkRecord, array, optional, struct
-from ottla.connect.connectors.footprint import Footprint, Outline, Step, too_large
+from msgspec.structs import replace
+
+from ottla._schemas.cells import Budget, Cells, TooLarge, row_bytes
+from ottla._schemas.resolution import EXACT, merged
+from ottla._schemas.types import NODES_MAX, NULL, Field, Type
+from ottla._schemas.values import Mismatch, width_of
+from ottla.connect.api import DataError, Schema, SchemaType, SinkRecord, struct
+from ottla.connect.connectors.files.config import FilesConfig
+from ottla.connect.connectors.values import as_json, inferred_type, typed_rows
 from ottla.connect.convert.json_values import write_json
 from ottla.connect.convert.text import text_of
+from ottla.connect.convert.typed import to_schema
 
-_UNKNOWN: Final = optional(schemas.STRING)
-"""The schema of a field that has only been null so far. It differs from the string schema by identity."""
-_COLUMNS_MAX: Final = 10_000
-"""The limit for the inferred columns of a file, and for the remembered ones, in case field names never repeat."""
-_INFERRED: Final[dict[type, Schema]] = {
-    bool: optional(schemas.BOOLEAN),
-    int: optional(schemas.INT64),
-    float: optional(schemas.FLOAT64),
-    str: optional(schemas.STRING),
-    bytes: optional(schemas.BYTES),
-    datetime: optional(schemas.TIMESTAMP),
-    date: optional(schemas.DATE),
-    time: optional(schemas.TIME),
-}
-_LARGE: Final = replace(_INFERRED[int])
-"""The schema of integers that a double would round. It differs from that of other integers by identity."""
+_NO_COLUMNS: Final = Type("record", fields=(Field("_", Type("string", nullable=True)),))
+"""Parquet has no file without columns."""
+_BLOCK_ROWS: Final = 1000
+Report = Callable[[SinkRecord, DataError], None]
 
 
-def widened(schema: Schema, value: Any) -> Schema:
-    """Return a schema that covers `value` and `schema`; the same object if the value already fits.
+class Encoder:
+    """Encodes the records of one task."""
 
-    Raises:
-        DataError: The types are incompatible.
-    """
-    own = _INFERRED.get(type(value))
-    if type(value) is int and 2**53 < abs(value) <= 2**63:
-        own = _LARGE
-    if value is None or own is schema:
-        return schema
-    if own is not None and schema is _UNKNOWN:
-        return own
-    if schema is _INFERRED[int] and (own is _LARGE or own is _INFERRED[float]):
-        return own
-    if own is _INFERRED[int] and (schema is _LARGE or schema is _INFERRED[float]):
-        return schema
-    if isinstance(value, dict) and (schema is _UNKNOWN or schema.type is SchemaType.STRUCT):
-        fields = schema.field_schemas
-        changed = {k: s for k, v in value.items() if (s := widened(fields.get(k, _UNKNOWN), v)) is not fields.get(k)}
-        return _with_fields(schema, changed)
-    if isinstance(value, list) and (schema is _UNKNOWN or schema.type is SchemaType.ARRAY):
-        element = _widened_by_all(schema.element or _UNKNOWN, value)
-        return schema if element is schema.element else optional(array(element))
-    raise DataError(f"a {type(value).__name__} does not fit a column of type {schema.type}: format jsonl can hold it")
+    def __init__(self, config: FilesConfig) -> None:
+        self._suffix, self._is_compatible = config.suffix, config.is_compatible
+        self._earlier: dict[str, Type] = {}
+        """By topic: the column types of earlier files without a schema."""
 
-
-def _widened_by_all(schema: Schema, values: Sequence[Any]) -> Schema:
-    """Widen a schema column by column. Doing it for each value would rebuild a wide struct for each new field."""
-    kinds = set(map(type, values)) - {type(None)} if len(values) > 1 else None
-    if kinds == {list}:
-        return widened(schema, list(chain.from_iterable(filter(None, values))))
-    if kinds == {dict} and (schema is _UNKNOWN or schema.type is SchemaType.STRUCT):
-        fields, columns = schema.field_schemas, dict[str, list[Any]]()
-        for name, part in chain.from_iterable(value.items() for value in values if value):
-            columns.setdefault(name, []).append(part)
-        found = {name: _widened_by_all(fields.get(name, _UNKNOWN), parts) for name, parts in columns.items()}
-        return _with_fields(schema, {name: each for name, each in found.items() if each is not fields.get(name)})
-    for value in values:
-        schema = widened(schema, value)
-    return schema
-
-
-def _with_fields(schema: Schema, changed: Mapping[str, Schema]) -> Schema:
-    return optional(struct({**schema.field_schemas, **changed})) if changed or schema is _UNKNOWN else schema
-
-
-def _column_count(schema: Schema) -> int:
-    own = (field.schema for field in schema.fields if field.schema.fields or field.schema.element)
-    return len(schema.fields) + sum(map(_column_count, own)) + (_column_count(schema.element) if schema.element else 0)
-
-
-def _completed(schema: Schema, earlier: Schema | None) -> Schema | None:
-    """Fill in unknown types from earlier files, and drop the fields that remain unknown: a guess would disagree."""
-    if schema is _UNKNOWN or (schema is _INFERRED[int] and earlier is _INFERRED[float]):
-        return earlier
-    if schema.type is SchemaType.STRUCT:
-        before = earlier.field_schemas if earlier else {}
-        fields = {f.name: found for f in schema.fields if (found := _completed(f.schema, before.get(f.name)))}
-        if not fields:
-            return earlier if before else None
-        return optional(struct(fields))
-    if schema.element is not None:
-        element = _completed(schema.element, earlier.element if earlier else None)
-        return optional(array(element)) if element else None
-    return schema
-
-
-def _union(earlier: Schema | None, schema: Schema) -> Schema:
-    if earlier is None or earlier.type is not SchemaType.STRUCT or schema.type is not SchemaType.STRUCT:
-        return schema
-    fields = {f.name: _union(earlier.field_schemas.get(f.name), f.schema) for f in schema.fields}
-    return optional(struct({**earlier.field_schemas, **fields} if len(earlier.fields) < _COLUMNS_MAX else fields))
-
-
-class Content:
-    """The records of one file."""
-
-    def __init__(self, suffix: str) -> None:
-        self._suffix = suffix
-        self.records: list[SinkRecord] = []
-        self._inferred = _UNKNOWN
-
-    def add(self, record: SinkRecord) -> None:
-        """Add a record.
-
-        Raises:
-            DataError: The record does not fit the columns of this file.
-        """
-        first = self.records[0] if self.records else record
+    def belongs(self, record: SinkRecord, first: SinkRecord) -> bool:
+        """Return whether a record can share a file with another, or raise `DataError` if the format cannot hold it."""
         if self._suffix == "csv":
-            if not isinstance(record.value, dict) or list(record.value) != list(first.value):
+            if not isinstance(record.value, dict):
                 raise DataError("format csv needs a value with fields")
-        elif self._suffix in ("avro", "parquet"):
-            if record.value is None:
-                raise DataError(f"format {self._suffix} cannot hold a tombstone: set behavior.on.null.values=ignore")
-            if record.value_schema is not first.value_schema and record.value_schema != first.value_schema:
-                raise DataError("the schema has changed")
-            if record.value_schema is None:
-                inferred = widened(self._inferred, record.value)
-                if inferred is not self._inferred and _column_count(inferred) > _COLUMNS_MAX:
-                    raise DataError(f"the value has more than {_COLUMNS_MAX} fields: format jsonl can hold it")
-                self._inferred = inferred
-        self.records.append(record)
+            return list(record.value) == list(first.value)
+        if self._suffix not in ("avro", "parquet"):
+            return True
+        if record.value is None:
+            raise DataError(f"format {self._suffix} cannot hold a tombstone: set behavior.on.null.values=ignore")
+        return record.value_schema is first.value_schema or record.value_schema == first.value_schema
 
-    def only(self, records: Sequence[SinkRecord]) -> Content:
-        """Return a file with some of the records, and only their columns."""
-        content = Content(self._suffix)
-        for record in records:
-            content.add(record)
-        return content
+    def files(self, records: Sequence[SinkRecord], report: Report) -> Iterator[tuple[Sequence[SinkRecord], bytes]]:
+        """Yield the records and the content of each file, and report the records that the format cannot hold."""
+        is_inferred = self._suffix in ("avro", "parquet") and records[0].value_schema is None
+        for run, type_ in _runs(records, report) if is_inferred else [(records, None)]:
+            try:
+                data = self._encode(run, type_)
+            except DataError:  # split the file if its records fail only under common columns
+                kept, middle = self._encodable(run, is_inferred, report), len(run) // 2
+                for part in filter(None, [kept] if len(kept) < len(run) else [kept[:middle], kept[middle:]]):
+                    yield from self.files(part, report)
+                continue
+            if type_ is not None:
+                self._remember(run[0].topic, type_)
+            yield run, data
 
-    def remember_types(self, earlier: dict[str, Schema]) -> None:
-        """Add the inferred column types to those of earlier files, by topic."""
-        topic = self.records[0].topic
-        if self._inferred is not _UNKNOWN and (found := _completed(self._inferred, earlier.get(topic))):
-            earlier[topic] = _union(earlier.get(topic), found)
+    def _remember(self, topic: str, type_: Type) -> None:
+        earlier, self._earlier[topic] = self._earlier.get(topic, NULL), type_
+        with suppress(Mismatch):
+            if width_of(both := merged(earlier, type_, strict=True)) <= NODES_MAX:
+                self._earlier[topic] = both
 
-    def _schema(self, earlier: Mapping[str, Schema]) -> Schema:
-        first = self.records[0]
-        if found := first.value_schema or _completed(self._inferred, earlier.get(first.topic)):
-            return found
-        return struct({}) if self._inferred.type is SchemaType.STRUCT else self._inferred
-
-    def encode(self, earlier: Mapping[str, Schema]) -> bytes:
-        """Encode the records as a file, whose inferred column types agree with those of `earlier` files.
-
-        Raises:
-            DataError: The format cannot represent a value.
-        """
-        records = self.records
-        values = [record.value for record in records]
+    def _encodable(self, records: Sequence[SinkRecord], is_inferred: bool, report: Report) -> list[SinkRecord]:
+        """Bisect to find the records that cannot be encoded, report them, and return the others."""
         try:
-            if self._suffix in ("json", "jsonl"):
-                return b"".join(write_json(value) + b"\n" for value in values)
+            self._encode(records, inferred_type(record.value for record in records) if is_inferred else None)
+        except DataError as error:
+            if middle := len(records) // 2:
+                halves = records[:middle], records[middle:]
+                return [record for half in halves for record in self._encodable(half, is_inferred, report)]
+            report(records[0], error)
+            return []
+        return list(records)
+
+    def _encode(self, records: Sequence[SinkRecord], inferred: Type | None) -> bytes:
+        try:
             if self._suffix == "txt":
                 return "".join(text_of(r.value, r.value_schema) + "\n" for r in records).encode()
-            if self._suffix == "csv":
-                return _csv(values)
-            schema = self._schema(earlier)
-            if schema.type is not SchemaType.STRUCT:
-                schema, values = struct({"value": schema}), [{"value": value} for value in values]
-            groups = list(_groups(values, Footprint(_outline(schema))))
-            return (_avro if self._suffix == "avro" else _parquet)(replace(schema, optional=False), groups)
+            values, schema = [record.value for record in records], records[0].value_schema
+            if self._suffix in ("csv", "json", "jsonl"):
+                values = values if self._is_compatible else [as_json(r.value, r.value_schema) for r in records]
+                return _csv(values) if self._suffix == "csv" else b"".join(write_json(row) + b"\n" for row in values)
+            if schema is not None:
+                return _avro(schema, values) if self._suffix == "avro" else _parquet(*typed_rows(values, schema))
+            assert inferred is not None
+            row = _completed(inferred, self._earlier.get(records[0].topic, NULL))
+            if inferred.kind != "record":
+                row, values = row and Type("record", fields=(Field("value", row),)), [{"value": v} for v in values]
+            if self._suffix == "parquet":
+                return _parquet(row or _NO_COLUMNS, values)
+            for value in values if row and _has_records_in_lists(row) else ():
+                Cells(row or _NO_COLUMNS, Budget())(value)
+            return _avro(to_schema(row or _NO_COLUMNS) or struct({}), values)
         except (ValueError, TypeError, ArithmeticError, NotImplementedError) as error:
-            raise DataError(f"format {self._suffix} cannot hold the value: {error}") from None
+            raise DataError(f"format {self._suffix} cannot hold the record: {error}") from None
+
+
+def _runs(records: Sequence[SinkRecord], report: Report) -> Iterator[tuple[Sequence[SinkRecord], Type | None]]:
+    """Split records without a schema wherever a column would change its type. Yield each run with its type."""
+    run: list[SinkRecord] = []
+    known, at, step = NULL, 0, len(records)
+    while some := records[at : at + step]:
+        try:
+            if width_of(type_ := inferred_type((record.value for record in some), known)) > NODES_MAX:
+                raise Mismatch(f"has more than {NODES_MAX} fields")
+            run += some
+            known, at, step = type_, at + step, 2 * step
+        except Mismatch:
+            if step := len(some) // 2:
+                continue
+            at, step = at + 1, 1
+            try:
+                alone = inferred_type([some[0].value])
+            except Mismatch as error:
+                report(some[0], DataError(f"{error}: format jsonl can hold it"))
+                continue
+            yield from [(run, known)] if run else ()
+            run, known = list(some), alone
+    yield from [(run, known)] if run else ()
+
+
+def _completed(type_: Type, earlier: Type) -> Type | None:
+    """Fill in unknown types from earlier files, and drop the fields that remain unknown: a guess would disagree."""
+    if type_.kind == "null" or ((type_.kind, earlier.kind) == ("long", "double") and type_.wire != EXACT):
+        return None if earlier.kind == "null" else _completed(earlier, NULL)
+    if type_.kind == "record":
+        before = {field.name: field.type for field in earlier.fields}
+        parts = ((field.name, _completed(field.type, before.get(field.name, NULL))) for field in type_.fields)
+        if not (fields := tuple(Field(name, part) for name, part in parts if part)):
+            return _completed(earlier, NULL) if before else None
+        return Type("record", nullable=True, fields=fields)
+    if type_.kind == "array":
+        element = _completed(type_.parts[0], earlier.parts[0] if earlier.parts else NULL)
+        return element and Type("array", nullable=True, parts=(element,))
+    return replace(type_, nullable=True, wire="")
+
+
+def _has_records_in_lists(type_: Type) -> bool:
+    """Such a record takes space for every field that it lacks."""
+    parts = (*type_.parts, *(field.type for field in type_.fields))
+    return any(part.fields for part in type_.parts) or any(map(_has_records_in_lists, parts))
 
 
 def _csv(rows: Sequence[dict[str, Any]]) -> bytes:
@@ -190,25 +161,8 @@ def _csv(rows: Sequence[dict[str, Any]]) -> bytes:
     return out.getvalue().encode()
 
 
-def _outline(schema: Schema) -> Outline:
-    if schema.element is not None:
-        return {Step.LIST if schema.type is SchemaType.ARRAY else Step.MAP: _outline(schema.element)}
-    return {field.name: _outline(field.schema) for field in schema.fields}
-
-
-def _groups(rows: Sequence[Any], footprint: Footprint) -> Iterator[Sequence[Any]]:
-    """Split rows into groups that are small enough to convert at once, or raise `DataError` for a single row."""
-    if footprint.fits(rows):
-        yield rows
-    elif middle := len(rows) // 2:
-        yield from _groups(rows[:middle], footprint)
-        yield from _groups(rows[middle:], footprint)
-    else:
-        raise too_large()
-
-
 def _check_avro_names(schema: Schema) -> None:
-    """Reject invalid field names. Fastavro writes any name, but Java readers then reject the whole file."""
+    """Reject invalid field names, for which Java's readers would reject the whole file."""
     for field in schema.fields:
         if not re.fullmatch(r"[^\W\d]\w*", field.name):
             raise DataError(f"Avro allows no field named {field.name!r}: rename it with the transform ReplaceField")
@@ -217,49 +171,42 @@ def _check_avro_names(schema: Schema) -> None:
         _check_avro_names(schema.element)
 
 
-def _avro(schema: Schema, groups: Sequence[Sequence[Any]]) -> bytes:
-    import fastavro
+def _avro(schema: Schema, values: Sequence[Any]) -> bytes:
+    """Write an object container file, as Avro's specification defines it, with the records of `AvroConverter`."""
+    from ottla._schemas.avro_codec import AvroCodec
+    from ottla.connect.convert.avro import avro_writer
 
-    from ottla.connect.convert.avro import to_avro
-
+    if schema.type is not SchemaType.STRUCT:
+        schema, values = struct({"value": schema}), [{"value": value} for value in values]
     _check_avro_names(schema)
-    out = io.BytesIO()
-    fastavro.writer(out, to_avro(schema), chain.from_iterable(groups), codec="deflate")
-    return out.getvalue()
+    avro, write = avro_writer(replace_schema(schema, optional=False))
+    meta, long, data = (
+        AvroCodec({"": text}).write for text in ('{"type":"map","values":"bytes"}', '"long"', '"bytes"')
+    )
+    sync = os.urandom(16)
+    parts = [b"Obj\1", meta({"avro.schema": json.dumps(avro).encode(), "avro.codec": b"deflate"}), sync]
+    for start in range(0, len(values), _BLOCK_ROWS):
+        block = values[start : start + _BLOCK_ROWS]
+        parts += long(len(block)), data(zlib.compress(b"".join(map(write, block)), wbits=-15)), sync
+    return b"".join(parts)
 
 
-def _arrow_type(schema: Schema | None) -> Any:
-    import pyarrow as pa
-
-    if schema is None:
-        return pa.null()
-    if schema.type is SchemaType.STRUCT:  # Parquet has no struct without fields
-        return pa.struct([(f.name, _arrow_type(f.schema)) for f in schema.fields] or [("_", pa.string())])
-    if schema.type is SchemaType.ARRAY:
-        return pa.list_(_arrow_type(schema.element))
-    if schema.type is SchemaType.MAP:
-        return pa.map_(_arrow_type(schema.key), _arrow_type(schema.element))
-    if schema.name == schemas.DECIMAL_NAME:
-        precision = max(38, int(schema.parameters.get("connect.decimal.precision", 0)))
-        return (pa.decimal256 if precision > 38 else pa.decimal128)(precision, int(schema.parameters[schemas.SCALE]))
-    logical = {
-        schemas.DATE_NAME: pa.date32(),
-        schemas.TIME_NAME: pa.time32("ms"),
-        schemas.TIMESTAMP_NAME: pa.timestamp("ms", "UTC"),
-        "io.debezium.time.Date": pa.date32(),
-        "io.debezium.time.Timestamp": pa.timestamp("ms"),
-        "io.debezium.time.MicroTimestamp": pa.timestamp("us"),
-    }
-    plain = "binary" if schema.type is SchemaType.BYTES else schema.type.value
-    return logical.get(schema.name or "", pa.type_for_alias(plain))
-
-
-def _parquet(schema: Schema, groups: Sequence[Sequence[Any]]) -> bytes:
+def _parquet(row: Type, rows: Sequence[Any]) -> bytes:
     import pyarrow as pa
     import pyarrow.parquet as pq
 
-    out, kind = io.BytesIO(), _arrow_type(schema)
-    with pq.ParquetWriter(out, pa.schema(kind)) as writer:
-        for rows in groups:
-            writer.write_table(pa.Table.from_struct_array(pa.array(rows, kind)))
+    from ottla._schemas.arrow import array_of, arrow_type
+
+    def write(some: Sequence[Any]) -> None:
+        try:
+            (budget := Budget()).spend(len(some) * row_bytes(row))
+            writer.write_table(pa.Table.from_struct_array(array_of(some, row, budget)))
+        except TooLarge:
+            if not (middle := len(some) // 2):
+                raise
+            write(some[:middle])
+            write(some[middle:])
+
+    with pq.ParquetWriter(out := io.BytesIO(), pa.schema(arrow_type(row))) as writer:
+        write(rows)
     return out.getvalue()

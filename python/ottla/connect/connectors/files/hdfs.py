@@ -51,6 +51,7 @@ class HdfsConfig(FilesConfig):
 
 @dataclass(frozen=True, kw_only=True)
 class ConfluentHdfsConfig(HdfsConfig):
+    is_compatible = True
     format: Annotated[str, FORMAT] = "avro"
     timestamp_extractor: Annotated[str | None, EXTRACTOR] = "Wallclock"
 

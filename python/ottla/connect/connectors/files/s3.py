@@ -48,6 +48,7 @@ class S3Config(FilesConfig):
 
 @dataclass(frozen=True, kw_only=True)
 class ConfluentS3Config(S3Config):
+    is_compatible = True
     behavior_on_null_values: Annotated[str, NULL_VALUES] = "fail"
     timestamp_extractor: Annotated[str | None, EXTRACTOR] = "Wallclock"
 

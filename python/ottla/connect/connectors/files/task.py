@@ -9,10 +9,10 @@ from dataclasses import dataclass, field
 from typing import NamedTuple, TypeVar
 from urllib.parse import quote
 
-from ottla.connect.api import ConnectError, DataError, Position, Schema, SinkRecord, SinkTask, TopicPartition
+from ottla.connect.api import ConnectError, DataError, Position, SinkRecord, SinkTask, TopicPartition
 from ottla.connect.connectors.files.commits import Commits, Store, is_first_of_its_name
 from ottla.connect.connectors.files.config import FilesConfig
-from ottla.connect.connectors.files.formats import Content
+from ottla.connect.connectors.files.formats import Encoder
 
 C = TypeVar("C", bound=FilesConfig)
 
@@ -24,7 +24,7 @@ class _Batch:
     first_offset: int
     last: SinkRecord
     since: float = field(default_factory=time.monotonic)
-    contents: dict[str, list[Content]] = field(default_factory=dict)
+    contents: dict[str, list[list[SinkRecord]]] = field(default_factory=dict)
     count: int = 0
     size_bytes: int = 0
 
@@ -53,8 +53,7 @@ class FilesTask(SinkTask[C]):
         self._batches: dict[TopicPartition, _Batch] = {}
         self._sealed: deque[_Sealed] = deque()
         self._size_bytes = 0
-        self._inferred: dict[str, Schema] = {}
-        """By topic: the column types of earlier files without a schema."""
+        self._encoder = Encoder(self.config)
 
     def _directory(self, partition: TopicPartition) -> str:
         return f".ottla/{quote(self.context.connector, safe='')}+{partition.topic}+{partition.partition}"
@@ -103,14 +102,12 @@ class FilesTask(SinkTask[C]):
         elif self._size_bytes >= self.config.max_bytes:
             self.finish([max(self._batches, key=lambda p: self._batches[p].size_bytes)])
 
-    def _add(self, record: SinkRecord, contents: list[Content]) -> None:
-        """Add a record to the last file, or start a new file if the record does not fit its columns."""
-        try:
-            contents[-1].add(record)
-        except (IndexError, DataError):
-            content = Content(self.config.suffix)
-            content.add(record)
-            contents.append(content)
+    def _add(self, record: SinkRecord, contents: list[list[SinkRecord]]) -> None:
+        """Add a record to the last file, or start a new file if the record has other columns."""
+        if self._encoder.belongs(record, contents[-1][0] if contents else record) and contents:
+            contents[-1].append(record)
+        else:
+            contents.append([record])
 
     def finish(self, partitions: Sequence[TopicPartition]) -> None:
         for partition in self._batches.keys() & partitions:
@@ -122,33 +119,13 @@ class FilesTask(SinkTask[C]):
             self._sealed.append(_Sealed(partition, files, self.context.position_after(batch.last)))
             self.context.request_commit()
 
-    def _files(self, directory: str, content: Content) -> dict[str, bytes]:
-        """Encode a file without the records that it cannot hold. Split it if they fail only under common columns."""
-        records = content.records
-        try:
-            data = content.encode(self._inferred)
-        except DataError:
-            kept, middle = self._encodable(content), len(records) // 2
-            files: dict[str, bytes] = {}
-            for part in filter(None, [kept] if len(kept) < len(records) else [kept[:middle], kept[middle:]]):
-                files |= self._files(directory, content.only(part))
-            return files
-        content.remember_types(self._inferred)
-        (topic, partition), first, last = records[0].origin, records[0].offset, records[-1].offset
-        name = f"{topic}+{partition}+{first:010}+{last:010}{self._commits[records[0].origin].name_suffix}"
-        return {f"{directory}/{name}.{self.config.suffix}".lstrip("/"): data}
-
-    def _encodable(self, content: Content) -> list[SinkRecord]:
-        """Bisect to find the records that cannot be encoded, report them, and return the others."""
-        records = content.records
-        try:
-            content.encode(self._inferred)
-        except DataError as error:
-            if middle := len(records) // 2:
-                return self._encodable(content.only(records[:middle])) + self._encodable(content.only(records[middle:]))
-            self.context.report(records[0], error)
-            return []
-        return records
+    def _files(self, directory: str, content: Sequence[SinkRecord]) -> dict[str, bytes]:
+        files = {}
+        for records, data in self._encoder.files(content, self.context.report):
+            (topic, partition), first, last = records[0].origin, records[0].offset, records[-1].offset
+            name = f"{topic}+{partition}+{first:010}+{last:010}{self._commits[records[0].origin].name_suffix}"
+            files[f"{directory}/{name}.{self.config.suffix}".lstrip("/")] = data
+        return files
 
     def flush(self) -> Mapping[TopicPartition, int]:
         while self._sealed:

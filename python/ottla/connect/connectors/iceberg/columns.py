@@ -3,14 +3,19 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from itertools import count
 from typing import Any, Final
 
 import pyarrow as pa
+from msgspec import UNSET
 
+from ottla._schemas.arrow import arrow_type as column_type
+from ottla._schemas.logical import logical_type
+from ottla._schemas.resolution import counterparts, is_tagged
+from ottla._schemas.types import Field, Type, branch_names
+from ottla._schemas.values import EXPANDED_BYTES_MAX
 from ottla.connect.api import ConnectError, DataError
-from ottla.connect.connectors.footprint import CELLS_MAX, Footprint, Outline, Path, Step, too_large
 
 KEY: Final = "_kafka_key"
 KAFKA_COLUMNS: Final = pa.struct(
@@ -25,6 +30,9 @@ KAFKA_COLUMNS: Final = pa.struct(
 KAFKA_NAMES: Final = tuple(field.name for field in KAFKA_COLUMNS)
 COLUMNS_MAX: Final = 2_000
 """The limit for columns, including nested ones. It stops records whose field names are data."""
+DEPTH_MAX: Final = 30
+CELLS_MAX: Final = EXPANDED_BYTES_MAX // 4
+"""The limit for the rows that are converted together. A cell takes about 8 bytes."""
 FIELD_ID: Final = b"PARQUET:field_id"
 _PRIMITIVES: Final = {
     "boolean": pa.bool_(),
@@ -40,7 +48,11 @@ _PRIMITIVES: Final = {
     "binary": pa.binary(),
 }
 _NAMES: Final = {kind: name for name, kind in _PRIMITIVES.items()}
-_NUMBERS: Final = {pa.int32(), pa.int64(), pa.float32(), pa.float64()}
+_STORED_AS: Final = {
+    pa.uint64(): pa.decimal128(38, 0),
+    **dict.fromkeys((pa.time64("ns"), pa.timestamp("ns"), pa.timestamp("ns", "UTC")), pa.int64()),
+}
+"""The types that Iceberg's format version 2 lacks."""
 _DECIMAL: Final = re.compile(r"decimal\((\d+), ?(\d+)\)")
 
 
@@ -68,48 +80,22 @@ def arrow_type(kind: Any, name: str = "") -> Any:
 
 
 def _name(kind: Any) -> str:
-    if pa.types.is_decimal(kind):
-        return f"decimal({kind.precision}, {kind.scale})"
-    return _NAMES.get(kind) or str(kind).partition("<")[0]
+    return f"decimal({kind.precision}, {kind.scale})" if pa.types.is_decimal(kind) else _NAMES[kind]
 
 
-def merged(old: Any, new: Any, path: str = "") -> Any:
-    """Return a type that holds the values of both. The null type stands for a type that is not known yet.
-
-    Raises:
-        DataError: There is no such type.
-    """
-    if old == new or pa.types.is_null(new):
-        return old
-    if pa.types.is_null(old):
-        return new
-    if pa.types.is_struct(old) and pa.types.is_struct(new):
-        fields = {field.name: field.type for field in old}
-        for field in new:
-            fields[field.name] = merged(fields.get(field.name, pa.null()), field.type, f"{path}.{field.name}")
-        return pa.struct(fields)
-    if pa.types.is_map(old) and pa.types.is_map(new) and old.key_type == new.key_type:
-        return pa.map_(old.key_type, merged(old.item_type, new.item_type, path))
-    if pa.types.is_list(old) and pa.types.is_list(new):
-        return pa.list_(merged(old.value_type, new.value_type, path))
-    if {old, new} <= _NUMBERS:
-        return pa.int64() if pa.types.is_integer(old) and pa.types.is_integer(new) else pa.float64()
-    if pa.types.is_decimal(old) and pa.types.is_decimal(new):
-        return pa.decimal128(38, max(old.scale, new.scale))
-    raise DataError(f"the field {path[1:]!r} has the type {_name(new)}, which does not fit its column of {_name(old)}")
-
-
-def _paths(kind: Any, path: str) -> Iterator[str]:
+def _paths(kind: Any, path: str, depth: int = 0) -> Iterator[str]:
+    if depth > DEPTH_MAX:
+        raise DataError(f"the field {path.partition('.')[0]!r} has more than {DEPTH_MAX} levels")
     if pa.types.is_struct(kind):
         for field in kind:
             if not field.name.isprintable() or not field.name:
                 raise DataError(f"{field.name!r} cannot be a column's name: rename it with the transform ReplaceField")
             yield path + field.name
-            yield from _paths(field.type, f"{path}{field.name}.")
+            yield from _paths(field.type, f"{path}{field.name}.", depth + 1)
     elif pa.types.is_map(kind):
-        yield from _paths(kind.item_type, path + "value.")
+        yield from _paths(kind.item_type, path + "value.", depth + 1)
     elif pa.types.is_list(kind):
-        yield from _paths(kind.value_type, path + "element.")
+        yield from _paths(kind.value_type, path + "element.", depth + 1)
 
 
 def check_names(columns: Any) -> None:
@@ -126,29 +112,47 @@ def check_names(columns: Any) -> None:
             raise DataError(f"the table would have more than {COLUMNS_MAX} columns: use a schema with a map")
 
 
-def value_columns(columns: Any) -> Any:
-    """Return the struct of a table's columns that come from record values."""
-    return pa.struct([field for field in columns if field.name not in KAFKA_NAMES])
+def _fields_of(type_: Type) -> tuple[Field, ...]:
+    return tuple(map(Field, branch_names(type_), type_.parts)) if is_tagged(type_) else type_.fields
 
 
 class Evolution:
-    """The Iceberg schema that holds the value columns `wanted`, whose types were `merged` with the table's.
+    """The Iceberg schema that holds rows of the type `new`, if the table's rows have the type `old`.
 
     Fields whose type is not known yet are left out, because Iceberg cannot change a type later.
 
     Attributes:
         schema: The new schema, or None if the table's schema suffices.
         last_column_id: The highest field id that has been assigned.
-        replaced: The top-level columns with a change that Iceberg does not allow, such as long to double. The changed
-            field has a new id, so all data files must be rewritten.
+        replaced: The top-level columns for which all data files must be rewritten. One has a new field with a default,
+            or a change that Iceberg does not allow, such as long to double. The changed field has a new id.
     """
 
-    def __init__(self, schema: dict[str, Any], last_column_id: int, wanted: Any) -> None:
+    def __init__(self, schema: dict[str, Any], last_column_id: int, old: Type, new: Type) -> None:
         self._ids = count(last_column_id + 1)
         self.replaced: set[str] = set()
-        fields = self._fields(schema["fields"], [*wanted, *KAFKA_COLUMNS], None)
+        wanted = [*(column_type(new) if new.fields else ()), *KAFKA_COLUMNS]
+        fields = self._fields(self._carried(schema, old, new, None)["fields"], wanted, None)
         self.schema = None if fields == schema["fields"] else schema | {"fields": fields}
         self.last_column_id = next(self._ids) - 1
+
+    def _carried(self, stored: Any, old: Type, new: Type, top: str | None) -> Any:
+        """Return a stored type with the new names of its fields. A type that must be replaced becomes empty text."""
+        if old == new or isinstance(stored, str):
+            return stored
+        old, new = logical_type(old), logical_type(new)
+        if old.kind != new.kind or (is_tagged(old) and not set(branch_names(old)) <= set(branch_names(new))):
+            return ""
+        if (part := {"list": "element", "map": "value"}.get(stored["type"])) is not None:
+            return stored | {part: self._carried(stored[part], old.parts[0], new.parts[0], top)}
+        fields, wanted = {field["name"]: field for field in stored["fields"]}, _fields_of(new)
+        for field, before in zip(wanted, counterparts(wanted, Type("record", fields=_fields_of(old))), strict=True):
+            if before is None and field.default is not UNSET and field.default is not None:
+                self.replaced.add(top or field.name)
+            elif before is not None and (own := fields.get(before.name)) is not None:
+                kind = self._carried(own["type"], before.type, field.type, top or field.name)
+                fields[before.name] = own | {"name": field.name, "type": kind}
+        return stored | {"fields": list(fields.values())}
 
     def _fields(self, old: list[dict[str, Any]], wanted: Any, top: str | None) -> list[dict[str, Any]]:
         fields, added = {field["name"]: field for field in old}, False
@@ -165,6 +169,10 @@ class Evolution:
         if pa.types.is_null(kind):
             return None
         made: Any
+        kind = _STORED_AS.get(kind, kind)
+        if old == "" or (old is not None and isinstance(old, str) == pa.types.is_nested(kind)):
+            field_id = old = None
+            self.replaced.add(top)
         if pa.types.is_struct(kind):
             if not (fields := self._fields(old["fields"] if old else [], kind, top)):
                 return None
@@ -181,7 +189,7 @@ class Evolution:
             made = old
         else:
             made = _name(kind)
-            is_same_scale = pa.types.is_decimal(kind) and old is not None and arrow_type(old).scale == kind.scale
+            is_same_scale = old is not None and getattr(arrow_type(old), "scale", None) == getattr(kind, "scale", -1)
             if old is not None and not is_same_scale and (old, made) not in (("int", "long"), ("float", "double")):
                 field_id = None
                 self.replaced.add(top)
@@ -195,38 +203,45 @@ def conformed(batch: Any, schema: Any) -> Any:
     return pa.RecordBatch.from_arrays(arrays, schema=schema)
 
 
-def _outline(kind: Any) -> Outline:
-    if pa.types.is_struct(kind):
-        return {field.name: _outline(field.type) for field in kind}
-    if pa.types.is_map(kind):
-        return {Step.MAP: _outline(kind.item_type)}
-    return {Step.LIST: _outline(kind.value_type)} if pa.types.is_list(kind) else {}
+class Footprint:
+    """The cells that rows take. A struct takes space for every field that it lacks.
+
+    In a list of structs with 1000 fields, the three bytes of `{},` become 1000 cells.
+
+    Attributes:
+        width: The cells of one row, without the elements of its lists and maps.
+        lists: The path of each list or map of structs, and the cells of one element. None stands for the elements.
+    """
+
+    def __init__(self, columns: Any) -> None:
+        self.lists: list[tuple[tuple[str | None, ...], int]] = []
+        self.width = self._width_of(pa.struct(list(columns)), ())
+
+    def _width_of(self, kind: Any, path: tuple[str | None, ...]) -> int:
+        if pa.types.is_struct(kind):
+            return 1 + sum(self._width_of(field.type, (*path, field.name)) for field in kind)
+        if pa.types.is_nested(kind):
+            element = kind.item_type if pa.types.is_map(kind) else kind.value_type
+            if (width := self._width_of(element, (*path, None))) > 1:
+                self.lists.append(((*path, None), width))
+        return 1
 
 
-def footprint_of(columns: Any) -> Footprint:
-    """Return the footprint of a row, given its fields."""
-    return Footprint({field.name: _outline(field.type) for field in columns})
-
-
-def _count(array: Any, path: Path) -> int:
+def _count(array: Any, path: Sequence[str | None]) -> int:
     """Return the number of elements at a path, or 0 if the array's type lacks it."""
     for step in path:
-        if pa.types.is_null(array.type):
-            return 0
-        if isinstance(step, Step):
-            first, last = array.offsets[0].as_py(), array.offsets[-1].as_py()
-            array = array.values[first:last] if step is Step.LIST else array.values[first:last].field(1)
-        elif (index := array.type.get_field_index(step)) < 0:
-            return 0
+        if step is None and hasattr(array, "offsets"):
+            elements = array.values[array.offsets[0].as_py() : array.offsets[-1].as_py()]
+            array = elements.field(1) if pa.types.is_map(array.type) else elements
+        elif step is not None and pa.types.is_struct(array.type) and step in array.type.names:
+            array = array.field(step)
         else:
-            array = array.field(index)
+            return 0
     return len(array)
 
 
 def slices(batch: Any, footprint: Footprint) -> Iterator[Any]:
     """Split a record batch so that each part stays small under columns that may have gained fields.
-
-    The limit is twice that for a new record, which is counted without Kafka's columns.
 
     Raises:
         DataError: A single row is too large.
@@ -235,18 +250,21 @@ def slices(batch: Any, footprint: Footprint) -> Iterator[Any]:
     if footprint.lists and len(batch):
         rows = batch.to_struct_array()
         cells += sum(_count(rows, path) * width for path, width in footprint.lists)
-    if cells <= 2 * CELLS_MAX:
+    if cells <= CELLS_MAX:
         yield batch
     elif middle := len(batch) // 2:
         yield from slices(batch.slice(0, middle), footprint)
         yield from slices(batch.slice(middle), footprint)
     else:
-        raise DataError(f"an earlier row is too large for the columns: {too_large()}")
+        raise DataError(
+            f"an earlier row is too large for the columns: its lists expand to more than {CELLS_MAX} values, because "
+            "each element takes space for all fields that any element has. Use a map for fields whose names vary"
+        )
 
 
 def conformed_slices(batch: Any, schema: Any) -> Iterator[Any]:
     """Yield the `slices` of a record batch, each `conformed`."""
-    return (conformed(part, schema) for part in slices(batch, footprint_of(schema)))
+    return (conformed(part, schema) for part in slices(batch, Footprint(schema)))
 
 
 def id_of(field: Any) -> int:

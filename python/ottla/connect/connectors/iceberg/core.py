@@ -18,6 +18,8 @@ OFFSETS: Final = "ottla.offsets"
 """The key of the offsets in a snapshot's summary, and in the table's properties."""
 KEY_FIELDS: Final = "ottla.key.fields"
 """The property with the fields of an upsert table's keys."""
+LAYOUT: Final = "ottla.layout"
+"""The property with the type of the rows."""
 RUN_MIN: Final = 10
 """The number of small files that are worth a merge."""
 VERSIONS_KEPT: Final = 10

@@ -9,26 +9,39 @@ from typing import Any, Final, NamedTuple
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from ottla._native import RecordSlice
+from ottla._schemas.arrow import array_of
+from ottla._schemas.batches import gathered
+from ottla._schemas.cells import Budget, row_bytes
+from ottla._schemas.framing import SchemaId, framed, is_framed, split_id
 from ottla._schemas.keys import identity
-from ottla.client.lowlevel import record_batch
-from ottla.connect.api import DataError, Schema, SchemaType, SinkRecord, struct
+from ottla._schemas.types import Type
+from ottla.connect.api import DataError, Schema, SchemaType, SinkRecord
 from ottla.connect.connectors import upserts
-from ottla.connect.connectors.footprint import CELLS_MAX, too_large
-from ottla.connect.connectors.iceberg.columns import KAFKA_COLUMNS, KEY, check_names, conformed, footprint_of, merged
+from ottla.connect.connectors.iceberg.columns import KAFKA_COLUMNS, KEY
 from ottla.connect.connectors.iceberg.config import IcebergConfig
 from ottla.connect.connectors.iceberg.keys import Version
-from ottla.connect.connectors.iceberg.values import Typed, declared, inferred, shape_of
-from ottla.connect.schema import PerSchema
+from ottla.connect.connectors.iceberg.layout import Layout
+from ottla.connect.connectors.values import inferred_type, typed_rows
 
 TIMESTAMP_MS_MAX: Final = 253_402_300_799_999
 """The end of the year 9999. A later or negative record timestamp becomes null."""
-EXACT_MAX: Final = 2**53
-"""A double holds all integers up to this one."""
 VERSION_NAMES: Final = (KEY, "_kafka_partition", "_kafka_timestamp")
-_JSON_TYPES: Final = {pa.null(), pa.bool_(), pa.int32(), pa.int64(), pa.float64(), pa.string()}
-_declared: Final[PerSchema[Typed]] = PerSchema(declared)
-_wrapped: Final[PerSchema[Schema]] = PerSchema(lambda schema: struct({"value": schema}))
+
+
+class Rows(NamedTuple):
+    """A record batch with the columns of a layout, and Kafka's."""
+
+    batch: Any
+    layout: Layout
+
+
+class Part(NamedTuple):
+    """The values of one schema in a batch, as a struct column. `positions` is None if they are all of its rows."""
+
+    positions: Any
+    values: Any
+    writer: Type
+    schema_id: SchemaId | None
 
 
 class Change(NamedTuple):
@@ -36,7 +49,7 @@ class Change(NamedTuple):
 
     record: SinkRecord
     key: bytes | None
-    row: dict[str, Any] | None
+    row: Any
     schema: Schema | None
     omitted: Sequence[str] = ()
     """The columns that keep their values. They are null in `row`."""
@@ -73,122 +86,69 @@ def change_of(record: SinkRecord, config: IcebergConfig) -> Change:
         row, schema = None if operation == "d" else row["after"], schema and schema.field_schemas.get("after")
     if upsert and key is None:
         raise DataError("the record has no key, which an upsert needs: set one, as with the transform ValueToKey")
-    if row is not None and schema is not None and schema.type is not SchemaType.STRUCT:
-        row, schema = {"value": row}, _wrapped(schema)
-    if row is not None and not isinstance(row, dict):
+    if row is not None and schema is None and not isinstance(row, dict):
         raise DataError(f"the value is a {type(row).__name__}, and a row needs an object: see the transform HoistField")
-    if upsert and row and (omitted := config.placeholder.columns(row, schema)):
+    is_row = schema is None or schema.type is SchemaType.STRUCT
+    if upsert and row and is_row and (omitted := config.placeholder.columns(row, schema)):
         return Change(record, key, row | dict.fromkeys(omitted), schema, omitted)
     return Change(record, key, row, schema)
 
 
-def converted(changes: Sequence[Change], columns: Any) -> tuple[Any, Any]:
-    """Return the changes as a record batch, and the value columns that it needs.
-
-    Args:
-        changes: The changes. One without a row becomes a row of nulls.
-        columns: The value columns so far, as a struct type.
+def assembled(parts: Sequence[Part], kafka: Sequence[Any], layout: Layout) -> Rows:
+    """Join values and Kafka's columns, in a layout that is `layout` or holds more. A row without a value is null.
 
     Raises:
-        DataError: A row does not fit the columns.
+        ValueError: A value does not fit its column.
+        DataError: The columns would be invalid.
     """
-    try:
-        rows, seen, before = [], set[object](), columns
-        for change in changes:
-            row, schema = change.row or {}, change.schema if change.row else None
-            if (shape := shape_of(row) if schema is None else id(schema)) not in seen:
-                seen.add(shape)
-                columns = merged(columns, inferred(shape) if schema is None else _declared(schema)[0])
-            if schema is not None and (convert := _declared(schema)[1]) is not None:
-                row = convert(row)
-            rows.append(row)
-        if columns != before:
-            check_names(columns)
-        if not footprint_of(columns).fits(rows):
-            raise too_large()
-        values = pa.array(rows, columns).flatten()
-    except (ValueError, TypeError, ArithmeticError, LookupError, NotImplementedError) as error:
-        raise DataError(f"a value does not fit its column: {error}") from None
+    first, last = pc.min_max(times := kafka[3].cast(pa.int64())).as_py().values()
+    if first is not None and (first < 0 or last > TIMESTAMP_MS_MAX):
+        times = pc.if_else(pc.and_(pc.greater_equal(times, 0), pc.less_equal(times, TIMESTAMP_MS_MAX)), times, None)
+    for part in parts:
+        at = 0 if part.positions is None else part.positions[0].as_py()
+        layout = layout.with_writer(part.writer, part.schema_id, times[at].as_py() or 0)
+    columns = layout.columns
+    values = gathered([(p.positions, layout.rows(p.values, p.writer)) for p in parts], len(times), columns)
+    kafka = [*kafka[:3], pc.multiply(times, 1000), kafka[4]]
+    arrays = [*values.flatten(), *(part.cast(field.type) for part, field in zip(kafka, KAFKA_COLUMNS, strict=True))]
+    return Rows(pa.RecordBatch.from_arrays(arrays, [*columns.names, *KAFKA_COLUMNS.names]), layout)
+
+
+def converted(changes: Sequence[Change], layout: Layout) -> tuple[Rows, Sequence[Change]]:
+    """Return the rows of changes, and the changes with the table's names for what they omit. May raise `DataError`."""
+    by_schema: dict[int, list[int]] = {}
+    for at, change in enumerate(changes):
+        if change.row is not None:
+            by_schema.setdefault(id(change.schema), []).append(at)
     origins = [change.record.consumed for change in changes]
-    times = (change.record.timestamp_ms for change in changes)
-    parts = (
-        [change.key for change in changes],
-        [origin.partition for origin in origins],
-        [origin.offset for origin in origins],
-        [ms * 1000 if ms is not None and 0 <= ms <= TIMESTAMP_MS_MAX else None for ms in times],
-        [list(origin.headers) for origin in origins],
-    )
-    kafka = [pa.array(part, field.type) for part, field in zip(parts, KAFKA_COLUMNS, strict=True)]
-    return pa.RecordBatch.from_arrays([*values, *kafka], [f.name for f in (*columns, *KAFKA_COLUMNS)]), columns
-
-
-def _is_json(kind: Any) -> bool:
-    if pa.types.is_struct(kind):
-        return all(_is_json(field.type) for field in kind)
-    return _is_json(kind.value_type) if pa.types.is_list(kind) else kind in _JSON_TYPES
-
-
-def json_schema(columns: Any, *, upsert: bool) -> Any:
-    """Return the columns that Arrow's JSON reader may fill. None if a record with these may need unwrapping."""
-    fields = {field.name: field.type for field in columns if _is_json(field.type)}
-    is_wrapped = {"schema", "payload"} <= fields.keys() or (upsert and is_event(fields))
-    return None if is_wrapped or not fields else pa.schema(fields)
-
-
-def _may_be_rounded(array: Any) -> bool:
-    if pa.types.is_struct(array.type):
-        return any(map(_may_be_rounded, array.flatten()))
-    if pa.types.is_list(array.type):
-        return _may_be_rounded(array.values)
-    return bool(pa.types.is_floating(array.type) and (pc.max(pc.abs(array)).as_py() or 0) >= EXACT_MAX)
-
-
-def _may_be_too_large(values: Any, schema: Any) -> bool:
-    """Estimate from above what the lists of JSON texts expand to. A null element takes the space of a struct too."""
-    widest = max((width for _, width in footprint_of(schema).lists), default=0)
-    if values.nbytes * widest <= 2 * CELLS_MAX:
-        return False
-    elements = pc.add(pc.count_substring(values, "{"), pc.count_substring(values, "null"))
-    most, total = pc.max(elements).as_py() or 0, pc.sum(elements).as_py() or 0
-    return most * widest > CELLS_MAX or total * widest > 4 * CELLS_MAX
-
-
-def from_json(records: RecordSlice, schema: Any, key_prefixes: Sequence[bytes]) -> tuple[Any, Any] | None:
-    """Convert records without a Python object for each. None means that one of them needs `converted`.
-
-    Returns:
-        The record batch, and a boolean array that marks the tombstones.
-    """
+    kafka = [
+        pa.array([change.key for change in changes], pa.binary()),
+        pa.array([origin.partition for origin in origins], pa.int32()),
+        pa.array([origin.offset for origin in origins], pa.int64()),
+        pa.array([change.record.timestamp_ms for change in changes], pa.int64()),
+        pa.array([list(origin.headers) for origin in origins], KAFKA_COLUMNS[4].type),
+    ]
     try:
-        raw = record_batch(records)
-        if _may_be_too_large(raw.column("value"), schema):
-            return None
-        values = record_batch(records, schema, unknown_fields="error")
-        values.validate(full=True)  # the reader does not check UTF-8
-        times = raw.column("timestamp").cast(pa.int64())
-        first, last = pc.min_max(times).as_py().values()
-        if first < 0 or last > TIMESTAMP_MS_MAX:
-            times = pc.if_else(pc.and_(pc.greater_equal(times, 0), pc.less_equal(times, TIMESTAMP_MS_MAX)), times, None)
-    except ValueError:
-        return None
-    keys = raw.column("key")
-    if any(pc.any(pc.starts_with(keys, prefix)).as_py() for prefix in key_prefixes):
-        return None
-    if any(map(_may_be_rounded, values.columns)):
-        return None
-    parts = (keys, raw.column("partition"), raw.column("offset"), times.cast(raw["timestamp"].type), raw["headers"])
-    kafka = [part.cast(field.type) for part, field in zip(parts, KAFKA_COLUMNS, strict=True)]
-    names = [field.name for field in (*schema, *KAFKA_COLUMNS)]
-    return pa.RecordBatch.from_arrays([*values.columns, *kafka], names), raw.column("value").is_null()
+        parts = [_part(changes, positions) for positions in by_schema.values()]
+        rows, named = assembled(parts, kafka, layout), list(changes)
+    except ValueError as error:
+        raise DataError(str(error)) from None
+    for part, positions in zip(parts, by_schema.values(), strict=True):
+        names = rows.layout.names_of(part.writer)
+        if any(old != new for old, new in names.items()):
+            for at in positions:
+                named[at] = named[at]._replace(omitted=[names[name] for name in named[at].omitted])
+    return rows, named
 
 
-def may_omit(records: RecordSlice, batch: Any, placeholder: upserts.Placeholder) -> bool:
-    """Return whether a value of these records, whose rows are `batch`, may be the placeholder."""
-    data = bytes(record_batch(records).column("value").buffers()[2] or b"")
-    lengths = (pc.list_value_length(column) for column in batch.columns[:-1] if pa.types.is_list(column.type))
-    return any(mark in data for mark in placeholder.marks) or any(
-        pc.any(pc.is_in(found, pa.array(placeholder.lengths, found.type))).as_py() for found in lengths
-    )
+def _part(changes: Sequence[Change], positions: Sequence[int]) -> Part:
+    first, values, budget = changes[positions[0]], [changes[at].row for at in positions], Budget()
+    writer, rows = (inferred_type(values), values) if first.schema is None else typed_rows(values, first.schema)
+    data = first.record.consumed.value
+    data = framed(data, first.record.consumed.headers) if first.schema and isinstance(data, bytes) else b""
+    budget.spend(len(rows) * row_bytes(writer))
+    chosen = None if len(positions) == len(changes) else pa.array(positions, pa.uint64())
+    return Part(chosen, array_of(rows, writer, budget), writer, split_id(data)[0] if is_framed(data) else None)
 
 
 def with_earlier_values(batch: Any, changes: Sequence[Change], earlier: Any, moved: Mapping[bytes, Any]) -> Any:
@@ -198,14 +158,14 @@ def with_earlier_values(batch: Any, changes: Sequence[Change], earlier: Any, mov
         batch: The rows of the changes.
         changes: The changes, in order.
         earlier: A table with `KEY` and the omitted columns, for the keys that had a row before these changes.
-        moved: By old key, the rows that a change of their key has deleted.
+        moved: By old key, such a table for each row that a change of its key has deleted.
 
     Raises:
         DataError: There is no earlier value.
     """
     last: dict[bytes | None, int] = {key: at for at, key in enumerate(earlier[KEY].to_pylist(), len(batch))}
     gone = {key: at for at, key in enumerate(moved, len(batch) + len(earlier))}
-    earlier = pa.concat_tables([earlier, *(pa.table(conformed(row, earlier.schema)) for row in moved.values())])
+    earlier = pa.concat_tables([earlier, *moved.values()])
     sources = {name: list(range(len(batch) + len(earlier))) for name in earlier.schema.names if name != KEY}
     for at, change in enumerate(changes):
         if change.omitted:
@@ -242,7 +202,7 @@ class Buffer:
     """
 
     def __init__(self, *, is_truncated: bool = False) -> None:
-        self.batches: list[Any] = []
+        self.batches: list[Rows] = []
         self.latest: dict[bytes, Version] = {}
         self.is_truncated = is_truncated
         self.rows = self._arrow_bytes = 0
@@ -251,20 +211,21 @@ class Buffer:
     def size_bytes(self) -> int:
         return self._arrow_bytes + 250 * len(self.latest)
 
-    def add(self, batch: Any, deletions: Sequence[bool] | None) -> None:
+    def add(self, rows: Rows, deletions: Sequence[bool] | None) -> None:
         """Add rows. For upserts, `deletions` marks those that only delete their key."""
+        batch = rows.batch
         if deletions is not None:
             for row, (is_deletion, (key, *place)) in enumerate(zip(deletions, versions(batch), strict=True), self.rows):
                 version = Version(None if is_deletion else row, *place)
                 if (earlier := self.latest.get(key)) is None or version.supersedes(earlier):
                     self.latest[key] = version
-        self.batches.append(batch)
+        self.batches.append(rows)
         self.rows, self._arrow_bytes = self.rows + len(batch), self._arrow_bytes + batch.nbytes
 
-    def take(self, rows: Iterable[int]) -> Iterator[Any]:
+    def take(self, rows: Iterable[int]) -> Iterator[Rows]:
         """Yield batches with these rows."""
         wanted, start = sorted(rows), 0
-        for batch in self.batches:
+        for batch, layout in self.batches:
             if own := wanted[bisect_left(wanted, start) : bisect_left(wanted, start + len(batch))]:
-                yield batch if len(own) == len(batch) else batch.take([row - start for row in own])
+                yield Rows(batch if len(own) == len(batch) else batch.take([row - start for row in own]), layout)
             start += len(batch)

@@ -30,7 +30,7 @@ from pyroaring import BitMap64
 from ottla.connect.api import ConnectError
 from ottla.connect.connectors.iceberg import core
 from ottla.connect.connectors.iceberg.catalogs import Catalog
-from ottla.connect.connectors.iceberg.columns import Evolution, arrow_type, conformed_slices, footprint_of
+from ottla.connect.connectors.iceberg.columns import Evolution, Footprint, arrow_type
 from ottla.connect.connectors.iceberg.files import (
     DELETES_SCHEMA,
     OWN_NAME,
@@ -40,6 +40,7 @@ from ottla.connect.connectors.iceberg.files import (
     encode,
     normalized,
 )
+from ottla.connect.connectors.iceberg.layout import Layout, layout_of
 
 MANIFEST_ENTRIES_MAX: Final = 400
 DELETES_MAX: Final = 2_000_000
@@ -98,15 +99,19 @@ def live_batches(files: Files, live: Live, deleted: BitMap64, schema: Any, *, wh
 
 
 def rewrite(
-    files: Files, sources: Sequence[Live], deleted: BitMap64, stored: Any, schema: Any, check: Callable[[], None]
+    files: Files,
+    sources: Sequence[Live],
+    deleted: BitMap64,
+    stored: Any,
+    schema: Any,
+    convert: Callable[[Any], Iterable[Any]],
 ) -> Rewrite:
-    """Merge data files in memory, from the table's schema `stored` to `schema`. `check` may raise to abandon that."""
+    """Merge data files in memory, from the table's schema `stored` to `schema`. `convert` may raise to stop."""
 
     def batches() -> Iterator[Any]:
         for live in sources:
             for batch in live_batches(files, live, deleted, stored, whole=True):
-                check()
-                yield batch
+                yield from convert(batch)
 
     rows = _union(sources) - deleted
     encoded = encode(batches(), schema, is_keyed=files.is_keyed) if rows else None
@@ -121,6 +126,7 @@ class Table:
     Attributes:
         generation: Grows whenever the rows are numbered again.
         schema: The current schema, for Arrow, with field ids.
+        layout: The type of the stored rows.
         data: The data files, in the order of their rows' serial numbers.
         deleted: The rows of these files that position deletes remove.
         next_row: The serial number of the next row that is added.
@@ -132,6 +138,7 @@ class Table:
         self._properties, self._snapshots_max = dict(properties), snapshots_max
         self.metadata: core.Metadata = {}
         self.schema: Any = None
+        self.layout = Layout()
         self.generation = self.next_row = 0
         self.data: list[Live] = []
         self.deleted = BitMap64()
@@ -143,7 +150,7 @@ class Table:
         if (metadata := self.catalog.load()) is None:
             if self.metadata:
                 raise ConnectError(f"the table at {self.files.location} was dropped: a restart creates it again")
-            first = Evolution({"type": "struct", "schema-id": 0, "fields": []}, 0, [])
+            first = Evolution({"type": "struct", "schema-id": 0, "fields": []}, 0, self.layout.row, self.layout.row)
             properties = {
                 "write.metadata.delete-after-commit.enabled": "true",
                 "write.metadata.previous-versions-max": str(core.VERSIONS_KEPT),
@@ -155,6 +162,7 @@ class Table:
         if core.current_snapshot(metadata) != core.current_snapshot(self.metadata):
             self._read_files(core.current_snapshot(metadata))
         self._set(metadata)
+        self.layout = layout_of(self.note(core.LAYOUT), self.schema)
 
     def _set(self, metadata: core.Metadata) -> None:
         if not self.metadata or core.current_schema(metadata) != core.current_schema(self.metadata):
@@ -199,22 +207,24 @@ class Table:
     def note(self, name: str) -> dict[str, Any]:
         return dict(json.loads(self.metadata.get("properties", {}).get(name, "{}")))
 
-    def evolution(self, columns: Any) -> Evolution:
-        return Evolution(core.current_schema(self.metadata), self.metadata["last-column-id"], columns)
+    def evolution(self, layout: Layout) -> Evolution:
+        schema = core.current_schema(self.metadata)
+        return Evolution(schema, self.metadata["last-column-id"], self.layout.row, layout.row)
 
-    def check_rewrite(self, evolution: Evolution) -> None:
-        """Read the replaced columns and the lists of structs, as their rewrite would.
+    def check_rewrite(self, layout: Layout) -> None:
+        """Read the replaced columns and the lists of structs, if this layout needs a rewrite.
 
         Raises:
             ValueError: A stored value would change under the new types.
             DataError: A stored row is too large under them.
         """
-        wanted = arrow_type(evolution.schema)
-        names = evolution.replaced | {path[0] for path, _ in footprint_of(wanted).lists}
-        old, new = (pa.schema([field for field in fields if field.name in names]) for fields in (self.schema, wanted))
-        for live in self.data:
-            for batch in live_batches(self.files, live, self.deleted, old):
-                deque(conformed_slices(batch, new), 0)
+        if self.data and (replaced := self.evolution(layout).replaced):
+            part = layout.part(replaced | {path[0] or "" for path, _ in Footprint(layout.columns).lists})
+            names = part.sources(self.layout)
+            stored = pa.schema([field for field in self.schema if field.name in names])
+            for live in self.data if stored else ():
+                for batch in live_batches(self.files, live, self.deleted, stored):
+                    deque(part.upgraded(batch, self.layout), 0)
 
     def take(self, serials: BitMap64, names: Sequence[str]) -> Iterator[Any]:
         """Read some columns of some rows."""
@@ -239,7 +249,7 @@ class Table:
         self,
         offsets: core.Offsets,
         *,
-        evolution: Evolution | None = None,
+        layout: Layout | None = None,
         added: Encoded | None = None,
         deleted: BitMap64 | None = None,
         rewrites: Iterable[Rewrite] = (),
@@ -250,7 +260,7 @@ class Table:
 
         Args:
             offsets: The offsets that the table's rows then reflect.
-            evolution: The change to the schema.
+            layout: The new type of the rows.
             added: New rows, whose serial numbers begin at `next_row`.
             deleted: The rows to delete.
             rewrites: Replacements of data files. Each is stored before the next one is requested.
@@ -271,8 +281,11 @@ class Table:
         # Rows that were deleted while their file was being rewritten must be deleted from the new file too.
         deletes = self._next_deletes(out, data, removed, (deleted or BitMap64()) | (self.deleted & moved))
         schema = core.current_schema(self.metadata)
-        if evolved := evolution.schema if evolution else None:
+        evolution = self.evolution(layout := layout or self.layout)
+        if evolved := evolution.schema:
             schema = {**evolved, "schema-id": max(old["schema-id"] for old in self.metadata["schemas"]) + 1}
+        if layout is not self.layout:
+            notes = {**(notes or {}), core.LAYOUT: layout.note(arrow_type(schema))}
         manifests = [
             *self._next_manifests(out, ManifestContent.DATA, self.data, data, schema),
             *self._next_manifests(out, ManifestContent.DELETES, self._deletes, deletes, schema),
@@ -290,7 +303,7 @@ class Table:
         commit = core.Commit(
             snapshot,
             schema if evolved else None,
-            evolution.last_column_id if evolution else self.metadata["last-column-id"],
+            evolution.last_column_id,
             properties | self._properties | {name: json.dumps(note) for name, note in (notes or {}).items() if note},
             core.to_expire(self.metadata, self._snapshots_max),
         )
@@ -299,7 +312,7 @@ class Table:
             metadata = core.applied(self.metadata, commit, "")
         self._set(metadata)
         self.data, self._deletes, self._manifests = data, deletes, manifests
-        self.deleted, self.next_row = _union(deletes), next_row
+        self.deleted, self.next_row, self.layout = _union(deletes), next_row, layout
 
     def _next_deletes(self, out: SnapshotFiles, data: list[Live], removed: BitMap64, new: BitMap64) -> list[Live]:
         """Write position deletes for the `new` rows, merge small delete files into them, and drop obsolete ones."""

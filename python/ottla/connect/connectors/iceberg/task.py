@@ -6,7 +6,8 @@ import logging
 import sqlite3
 import threading
 import time
-from collections.abc import Collection, Hashable, Iterator, Mapping, Sequence
+from collections import deque
+from collections.abc import Collection, Hashable, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import CancelledError, Executor, Future, ThreadPoolExecutor, wait
 from contextlib import contextmanager, suppress
 from itertools import chain
@@ -17,6 +18,7 @@ from pyroaring import BitMap64
 
 from ottla._native import RecordSlice
 from ottla._objects.store import ObjectMissing, StoreError, StoreRejected
+from ottla._schemas.types import Type
 from ottla._schemas.values import EXPANDED_BYTES_MAX
 from ottla.connect.api import (
     ConnectError,
@@ -31,22 +33,16 @@ from ottla.connect.api import (
 from ottla.connect.connectors.iceberg import core, rows
 from ottla.connect.connectors.iceberg.catalogs import Conflict, FileCatalog, RestCatalog
 from ottla.connect.connectors.iceberg.cleanup import clean_up
-from ottla.connect.connectors.iceberg.columns import (
-    KAFKA_COLUMNS,
-    KEY,
-    Evolution,
-    arrow_type,
-    conformed,
-    footprint_of,
-    slices,
-    value_columns,
-)
+from ottla.connect.connectors.iceberg.columns import KAFKA_COLUMNS, KEY, arrow_type, conformed
 from ottla.connect.connectors.iceberg.config import IcebergConfig
+from ottla.connect.connectors.iceberg.decoding import decoded
 from ottla.connect.connectors.iceberg.files import Files, encode
 from ottla.connect.connectors.iceberg.keys import KeyIndex
-from ottla.connect.connectors.iceberg.rows import Buffer, Change
+from ottla.connect.connectors.iceberg.layout import Layout
+from ottla.connect.connectors.iceberg.rows import Buffer, Change, Rows
 from ottla.connect.connectors.iceberg.table import Rewrite, Table, live_batches, rewrite
 from ottla.connect.connectors.upserts import KeyFields, is_moved_away
+from ottla.connect.pipeline import Converters
 from ottla.connect.runtime.topic_sink import TopicSinkTask
 
 log = logging.getLogger("ottla.connect.iceberg")
@@ -58,6 +54,11 @@ MAINTENANCE_INTERVAL_S: Final = 60.0
 CLEANUP_INTERVAL_MIN_S: Final = 1.0
 BATCH_ROWS: Final = 5_000
 MOVED_ROWS_MAX: Final = 16
+
+
+def _table(parts: Iterable[Rows], layout: Layout) -> Any:
+    schema = pa.schema([*layout.columns, KAFKA_COLUMNS[KEY]])
+    return pa.Table.from_batches([conformed(b, schema) for part in parts for b in layout.upgraded(*part)], schema)
 
 
 class IcebergTask(TopicSinkTask[IcebergConfig]):
@@ -87,7 +88,7 @@ class IcebergTask(TopicSinkTask[IcebergConfig]):
         """A replay of dead letters never calls `advance`, and cannot seek."""
         self._handled: set[int] = set()
         """The ids of the records that a retry of `put` must skip."""
-        self._moved: dict[bytes, Any] = {}
+        self._moved: dict[bytes, Rows] = {}
         """By old key, the rows that a change of their key has deleted, until the event with the new key arrives."""
         self._is_full = False
         """Whether `_put` needs a `flush` to go on: rows can take far more space than records, or the table is stale."""
@@ -131,13 +132,10 @@ class IcebergTask(TopicSinkTask[IcebergConfig]):
         self._positions: dict[TopicPartition, Position] = {}
         self._buffer, self._records = Buffer(), 0
         self._since_s: float | None = None
-        self._lossy: list[Any] = []
-        """Column types to which a stored value cannot be converted."""
-        self._set_columns(value_columns(self.table.schema))
+        self._lossy: list[Type] = []
+        """Row types to which a stored value cannot be converted."""
+        self._layout = self.table.layout
         self._key_fields = KeyFields(self.table.note(core.KEY_FIELDS))
-
-    def _set_columns(self, columns: Any) -> None:
-        self._columns, self._json_schema = columns, rows.json_schema(columns, upsert=self.config.upsert)
 
     def stop(self) -> None:
         self._stopping.set()
@@ -187,23 +185,17 @@ class IcebergTask(TopicSinkTask[IcebergConfig]):
     def target_key(self, record: SinkRecord) -> Hashable | None:
         return rows.key_of(record) if self.config.upsert else None
 
-    def put_json(self, records: RecordSlice, key_prefixes: Sequence[bytes]) -> bool:
-        if self._json_schema is None:
+    def put_batch(self, records: RecordSlice, converters: Converters) -> bool:
+        if (found := decoded(records, converters, self._layout, self.config, self._check_key)) is None:
             return False
-        if (found := rows.from_json(records, self._json_schema, key_prefixes)) is None:
-            return False
-        batch, tombstones = found
-        if self.config.upsert and (
-            batch.column(KEY).null_count or rows.may_omit(records, batch, self.config.placeholder)
-        ):
-            return False
+        made, tombstones = found
         try:
-            for key in batch.column(KEY).to_pylist() if self.config.upsert else ():
-                self._check_key(key, None)
-        except DataError:
+            self._check_widening(made.layout)
+        except (DataError, StoreError, pa.ArrowException):
             return False
-        self._buffer.add(batch, tombstones.to_pylist() if self.config.upsert else None)
-        self._records += len(batch)
+        self._layout = made.layout
+        self._buffer.add(made, tombstones.to_pylist() if self.config.upsert else None)
+        self._records += len(made.batch)
         return True
 
     def put(self, records: Sequence[SinkRecord]) -> None:
@@ -282,54 +274,49 @@ class IcebergTask(TopicSinkTask[IcebergConfig]):
 
     def _buffer_rows(self, changes: Sequence[Change]) -> None:
         """Buffer all changes, or raise `DataError` and change nothing."""
-        batch, columns = rows.converted(changes, self._columns)
-        if is_changed := columns != self._columns:
-            self._check_widening(columns)
-        if names := {name for change in changes for name in change.omitted}:
-            omitting = (change for change in changes if change.omitted)
+        (batch, layout), changes = rows.converted(changes, self._layout)
+        self._check_widening(layout)
+        if omitting := [change for change in changes if change.omitted]:
+            part = layout.part({name for change in omitting for name in change.omitted})
             keys = {key for change in omitting for key in (change.key or b"", *rows.old_keys(change.record))}
-            earlier = self._rows(keys, pa.schema([field for field in batch.schema if field.name in {KEY, *names}]))
-            moved = {key: row for key, row in self._moved.items() if key in keys}
-            batch = rows.with_earlier_values(batch, changes, earlier, moved)
-        if is_changed:
-            self._set_columns(columns)
-        self._buffer.add(batch, [change.row is None for change in changes] if self.config.upsert else None)
+            moved = {key: _table([row], part) for key, row in self._moved.items() if key in keys}
+            batch = rows.with_earlier_values(batch, changes, self._rows(keys, part), moved)
+        self._layout, deletions = layout, [change.row is None for change in changes]
+        self._buffer.add(Rows(batch, layout), deletions if self.config.upsert else None)
         self._records += len(changes)
         self._on_handled([change.record for change in changes])
 
-    def _check_widening(self, columns: Any) -> None:
+    def _check_widening(self, layout: Layout) -> None:
         """Raise `DataError` unless the new types hold every buffered and stored value exactly."""
-        before = {field.name: field.type for field in self._columns}
-        changed = pa.schema([field for field in columns if before.get(field.name, field.type) != field.type])
-        if not changed.names:
+        if layout.row is self._layout.row or not (changed := layout.changed(self._layout)):
             return
+        problem = ""
         try:
-            if columns not in self._lossy:
-                footprint = footprint_of(columns)
-                for part in (part for batch in self._buffer.batches for part in slices(batch, footprint)):
-                    conformed(part, changed)
-                if (evolution := self.table.evolution(changed)).replaced:
-                    self.table.check_rewrite(evolution)
+            if layout.row not in self._lossy:
+                part = layout.part(changed)
+                for buffered in self._buffer.batches:
+                    deque(part.upgraded(*buffered), 0)
+                self.table.check_rewrite(layout)
                 return
-        except ValueError:
-            self._lossy = [*self._lossy[-9:], columns]
-        raise DataError(f"{', '.join(changed.names)} would need a type that cannot hold the earlier values exactly")
+        except ValueError as error:
+            self._lossy, problem = [*self._lossy[-9:], layout.row], f": {error}"
+        raise DataError(f"{', '.join(changed)} would need a type that cannot hold the earlier values exactly{problem}")
 
     def _keep_moved(self, key: bytes) -> None:
-        for row in self._rows([key], pa.schema([*self._columns, KAFKA_COLUMNS[KEY]])).to_batches():
+        for batch in self._rows([key], self._layout).to_batches():
             self._moved.pop(key, None)
-            self._moved[key] = row
+            self._moved[key] = Rows(batch, self._layout)
         if len(self._moved) > MOVED_ROWS_MAX:
             del self._moved[next(iter(self._moved))]
 
-    def _rows(self, keys: Collection[bytes], schema: Any) -> Any:
-        """Return the current rows of these keys, as a table with the columns of `schema`."""
-        latest = self._buffer.latest
+    def _rows(self, keys: Collection[bytes], layout: Layout) -> Any:
+        """Return the current rows of these keys, as a table with `KEY` and the columns of a layout."""
+        latest, table = self._buffer.latest, self.table
         buffered = [row for key in keys if key in latest and (row := latest[key].row) is not None]
         stored = {} if self._buffer.is_truncated else self._keys().find([key for key in keys if key not in latest])
         serials = BitMap64([found.row for found in stored.values() if found.row is not None])
-        batches = chain(self._buffer.take(buffered), self.table.take(serials, schema.names))
-        return pa.Table.from_batches([conformed(batch, schema) for batch in batches], schema)
+        read = (Rows(batch, table.layout) for batch in table.take(serials, [KEY, *layout.sources(table.layout)]))
+        return _table(chain(self._buffer.take(buffered), read), layout)
 
     def _truncate(self, record: SinkRecord) -> None:
         if self._is_replay or len(self.context.assignment) > 1:
@@ -382,23 +369,34 @@ class IcebergTask(TopicSinkTask[IcebergConfig]):
     def _commit_buffer(self) -> None:
         table, buffer, offsets = self.table, self._buffer, self._next_offsets()
         if offsets != self._stored or buffer.rows:
-            evolution = table.evolution(self._columns)
+            evolution = table.evolution(self._layout)
             schema = pa.schema(arrow_type(evolution.schema)) if evolution.schema else table.schema
-            if evolution.replaced:
-                log.warning("rewriting %s for the new type of %s", table.files.location, ", ".join(evolution.replaced))
-                arguments = table.deleted, table.schema, schema, self._check_stop
+            if evolution.replaced and table.data:
+                names = ", ".join(sorted(evolution.replaced))
+                log.warning("rewriting %s for the new type or default of %s", table.files.location, names)
+                arguments = (
+                    table.deleted,
+                    table.schema,
+                    schema,
+                    lambda batch: self._upgraded([Rows(batch, table.layout)]),
+                )
                 rewrites = (rewrite(table.files, [live], *arguments) for live in table.data)
-                table.commit(self._stored, evolution=evolution, rewrites=rewrites, operation="replace")
-                evolution = table.evolution(self._columns)
+                table.commit(self._stored, layout=self._layout, rewrites=rewrites, operation="replace")
             if self.config.upsert:
-                self._commit_upserts(offsets, evolution, schema)
+                self._commit_upserts(offsets, schema)
             else:
-                table.commit(offsets, evolution=evolution, added=encode(buffer.batches, schema), operation="append")
+                added = encode(self._upgraded(buffer.batches), schema)
+                table.commit(offsets, layout=self._layout, added=added, operation="append")
         self.committed_records += self._records
         self._stored, self._positions, self._since_s = offsets, {}, None
         self._buffer, self._records = Buffer(), 0
 
-    def _commit_upserts(self, offsets: core.Offsets, evolution: Evolution, schema: Any) -> None:
+    def _upgraded(self, parts: Iterable[Rows]) -> Iterator[Any]:
+        for part in parts:
+            self._check_stop()
+            yield from self._layout.upgraded(*part, has_tombstones=not self.config.upsert)
+
+    def _commit_upserts(self, offsets: core.Offsets, schema: Any) -> None:
         table, buffer, first_row = self.table, self._buffer, self.table.next_row
         stored = self._keys().find(list(buffer.latest)) if buffer.latest and not buffer.is_truncated else {}
         winners = {key: new for key, new in buffer.latest.items() if key not in stored or new.supersedes(stored[key])}
@@ -407,8 +405,8 @@ class IcebergTask(TopicSinkTask[IcebergConfig]):
         emptied = [Rewrite(table.data, BitMap64(), None)] if buffer.is_truncated and table.data else []
         table.commit(
             offsets,
-            evolution=evolution,
-            added=encode(buffer.take(row for row, _, _ in added), schema, is_keyed=True),
+            layout=self._layout,
+            added=encode(self._upgraded(buffer.take(row for row, _, _ in added)), schema, is_keyed=True),
             deleted=deleted,
             rewrites=emptied,
             notes={core.KEY_FIELDS: self._key_fields.shape},
@@ -445,8 +443,12 @@ class IcebergTask(TopicSinkTask[IcebergConfig]):
     def _start_compaction(self) -> None:
         table = self.table
         if time.monotonic() >= self._compaction_due_s and (sources := table.to_compact(self.config.target_file_bytes)):
-            arguments = table.files, sources, table.deleted, table.schema, table.schema, self._check_stop
+            arguments = table.files, sources, table.deleted, table.schema, table.schema, self._unless_stopped
             self._compaction = self.background.submit(rewrite, *arguments)
+
+    def _unless_stopped(self, batch: Any) -> list[Any]:
+        self._check_stop()
+        return [batch]
 
     def _commit_compaction(self) -> None:
         if self._compaction is None or not self._compaction.done():

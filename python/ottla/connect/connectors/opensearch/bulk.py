@@ -2,25 +2,21 @@
 
 from __future__ import annotations
 
-import base64
 import json
-import math
 import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from datetime import UTC, date, datetime, time, timedelta
+from datetime import date, time
 from decimal import Decimal
 from typing import Any, Final
 from urllib.parse import quote
 
-from ottla.connect import schema as schemas
-from ottla.connect.api import ConfigError, ConnectError, DataError, Schema, SchemaType, SinkRecord
-from ottla.connect.connectors.changes.types import clock_text
+import msgspec
 
-_EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
-_DEBEZIUM: Final = "io.debezium.time."
-_UNITS: Final = {"Timestamp": 1000, "MicroTimestamp": 1, "MicroTime": 1, "Time": 1000, "Date": 86_400_000_000}
-"""The unit of each Debezium time type, in microseconds."""
+from ottla.connect.api import ConfigError, ConnectError, DataError, Schema, SchemaType, SinkRecord
+from ottla.connect.connectors.values import TIMES, json_form, meaning_of
+from ottla.connect.schema import PerSchema
+
 _DOCUMENT_ERRORS: Final = (
     "document_parsing_exception",
     "json_parse_exception",
@@ -43,66 +39,30 @@ _FIELD_TYPES: Final = {
     "int32": "integer",
     "int64": "long",
     "bytes": "binary",
-    schemas.DECIMAL_NAME: "double",
-    schemas.DATE_NAME: "date",
-    schemas.TIMESTAMP_NAME: "date",
-    schemas.TIME_NAME: "keyword",
+    "decimal": "double",
+    "time": "keyword",
+    **dict.fromkeys(("date", "timestamp", "local-timestamp"), "date"),
 }
+_encode: Final = msgspec.json.Encoder(decimal_format="number").encode
+
+
+def _number(value: Decimal) -> float | str:
+    """Return a decimal as a number if a double holds it. Most clients would round a longer one."""
+    return number if Decimal(repr(number := float(value))) == value else str(value)
+
+
+_documents: Final = PerSchema(lambda schema: json_form(schema, _number))
 
 
 def document(value: Any, schema: Schema | None) -> Any:
     """Convert a value for JSON. Dates and times become ISO 8601, which dynamic mapping detects as dates."""
-    if value is None:
-        return None
-    if schema is not None:
-        if schema.type is SchemaType.STRUCT:
-            return {name: document(value.get(name), part) for name, part in schema.field_schemas.items()}
-        if schema.type is SchemaType.ARRAY:
-            return [document(part, schema.element) for part in value]
-        if schema.type is SchemaType.MAP:
-            return {str(document(key, schema.key)): document(part, schema.element) for key, part in value.items()}
-        if schema.name is not None and schema.name.startswith(_DEBEZIUM) and isinstance(value, int):
-            return _moment(schema.name.removeprefix(_DEBEZIUM), value)
-    return _plain(value)
+    return value if schema is None or (convert := _documents(schema)) is None else convert(value)
 
 
-def _moment(kind: str, value: int) -> Any:
-    if kind not in _UNITS:
-        return value
-    microseconds = value * _UNITS[kind]
-    if kind.endswith("Time") and not 0 <= microseconds < _UNITS["Date"]:  # MySQL's TIME is also a duration
-        return clock_text(microseconds)
-    try:
-        moment = _EPOCH + timedelta(microseconds=microseconds)
-    except OverflowError:
-        raise DataError(f"The {kind} {value} is not between the years 1 and 9999") from None
-    if kind == "Date":
-        return moment.date().isoformat()
-    if kind.endswith("Timestamp"):
-        return moment.isoformat(timespec="milliseconds" if kind == "Timestamp" else "microseconds").replace(
-            "+00:00", "Z"
-        )
-    return moment.time().isoformat()
-
-
-def _plain(value: Any) -> Any:
-    match value:
-        case dict():
-            return {str(key): _plain(part) for key, part in value.items()}
-        case list() | tuple():
-            return [_plain(part) for part in value]
-        case Decimal():
-            number = float(value)
-            return number if Decimal(repr(number)) == value else str(value)
-        case datetime():
-            return value.isoformat().replace("+00:00", "Z")
-        case date() | time():
-            return value.isoformat()
-        case bytes():
-            return base64.b64encode(value).decode()
-        case float() if not math.isfinite(value):
-            return None
-    return value
+def _id_part(value: Any) -> str:
+    if isinstance(value, bytes | date | time):
+        return _encode(value).decode()[1:-1]
+    return str(_number(value) if isinstance(value, Decimal) else value)
 
 
 def document_id(key: Any) -> str:
@@ -115,12 +75,12 @@ def document_id(key: Any) -> str:
         DataError: There is no key, or it is too long for an id.
     """
     if isinstance(key, dict) and key:
-        parts = [str(_plain(part)) for part in key.values()]
+        parts = list(map(_id_part, key.values()))
         parts[:-1] = [part.replace("%", "%25").replace("_", "%5F") for part in parts[:-1]]
     elif key is None or isinstance(key, dict | list):
         raise DataError("The record has no key that could be the document's id: set key.ignore=true")
     else:
-        parts = [_bytes_id(key) if isinstance(key, bytes) else str(_plain(key))]
+        parts = [_bytes_id(key) if isinstance(key, bytes) else _id_part(key)]
     text = "_".join(parts)
     if not text or len(text.encode(errors="replace")) > 512:
         raise DataError("The record's key is not a valid id: ids have 1 to 512 bytes")
@@ -145,6 +105,10 @@ def without_fields(older: Mapping[str, Any], newer: Mapping[str, Any]) -> dict[s
 
 def mapping(schema: Schema, *, converts_times: bool) -> dict[str, Any]:
     """Return the index mapping for a schema. `converts_times` means that Debezium's times are written as text."""
+    kind = meaning_of(schema).kind
+    is_converted = converts_times or not (schema.name or "").startswith("io.debezium.")
+    if kind in ("decimal", *TIMES) and is_converted and schema.type is not SchemaType.STRING:
+        return {"type": _FIELD_TYPES[kind]}
     if schema.type is SchemaType.STRUCT:
         return {"properties": {f.name: mapping(f.schema, converts_times=converts_times) for f in schema.fields}}
     if schema.type is SchemaType.ARRAY and schema.element is not None:
@@ -153,10 +117,7 @@ def mapping(schema: Schema, *, converts_times: bool) -> dict[str, Any]:
         return {"type": "object"}
     if schema.type is SchemaType.STRING:
         return {"type": "text", "fields": {"keyword": {"type": "keyword", "ignore_above": 256}}}
-    if converts_times and (kind := (schema.name or "").removeprefix(_DEBEZIUM)) in _UNITS:
-        return {"type": "keyword" if kind.endswith("Time") else "date"}
-    plain = {SchemaType.FLOAT32: "float", SchemaType.FLOAT64: "double"}.get(schema.type, schema.type.value)
-    return {"type": _FIELD_TYPES.get(schema.name or "") or _FIELD_TYPES.get(plain, plain)}
+    return {"type": _FIELD_TYPES.get(schema.type.value, schema.type.value)}
 
 
 @dataclass(frozen=True, slots=True)
@@ -204,8 +165,8 @@ def action(
     if source is not None:
         body = {"doc": source, "doc_as_upsert": True} if operation == "update" else source
         try:
-            lines += b"\n" + json.dumps(body, ensure_ascii=False, allow_nan=False).encode()
-        except (TypeError, ValueError) as error:
+            lines += b"\n" + _encode(body)
+        except (TypeError, ValueError, RecursionError) as error:
             raise DataError(f"The record's value cannot be written as JSON: {error}") from None
     return Action(record, operation, index, name, version, lines)
 

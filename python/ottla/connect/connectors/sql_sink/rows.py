@@ -2,50 +2,42 @@
 
 from __future__ import annotations
 
-import json
 import re
 import struct
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from datetime import UTC, date, datetime
+from datetime import UTC, datetime
+from decimal import Decimal
+from functools import partial
 from typing import Any, Final, NamedTuple
 
-from ottla.connect.api import DataError, Schema, SinkRecord
-from ottla.connect.connectors.changes.envelope import NEW_KEY, OLD_KEY, Converter
-from ottla.connect.connectors.changes.types import EPOCH, MICROSECOND, clock_text
+from ottla._schemas.logical import moment_of, parse_moment
+from ottla._schemas.types import US, Type
+from ottla._schemas.values import Convert
+from ottla.connect.api import DataError, Schema, SchemaType, SinkRecord
+from ottla.connect.connectors.changes.envelope import NEW_KEY, OLD_KEY
 from ottla.connect.connectors.sql_sink.config import DebeziumJdbcConfig, JdbcConfig
-from ottla.connect.convert.logical import date_of, decimal_of
-from ottla.connect.schema import DATE_NAME, DECIMAL_NAME, TIME_NAME, TIMESTAMP_NAME
+from ottla.connect.connectors.values import TIMES, decimal, json_form, meaning_of, named, time_text
+from ottla.connect.convert.json_values import write_json
+from ottla.connect.schema import TIMESTAMP_NAME, PerSchema
 
 _BITS: Final = "io.debezium.data.Bits"
 _COORDINATES: Final = ("__connect_topic", "__connect_partition", "__connect_offset")
-_INFERRED: Final = {bool: "boolean", int: "int64", float: "double", str: "string", bytes: "bytes", type(None): ""}
-
-
-def _utc(moment: datetime) -> datetime:
-    return moment.astimezone(UTC).replace(tzinfo=None)
-
-
-_TIME: Final = "io.debezium.time."
-_LOGICAL: Final[Mapping[str | None, tuple[str, Converter]]] = {
-    DATE_NAME: ("date", str),
-    TIME_NAME: ("time", str),
-    TIMESTAMP_NAME: ("timestamp", _utc),
-    _TIME + "Date": ("date", date_of),
-    _TIME + "IsoDate": ("date", lambda text: date.fromisoformat(text[:10])),
-    _TIME + "Time": ("time", lambda ms: clock_text(ms * 1000)),
-    _TIME + "MicroTime": ("time", clock_text),
-    _TIME + "NanoTime": ("time", lambda ns: clock_text(ns // 1000)),
-    _TIME + "IsoTime": ("time", lambda text: text.rstrip("Z")),
-    _TIME + "Timestamp": ("timestamp", lambda ms: EPOCH + ms * 1000 * MICROSECOND),
-    _TIME + "MicroTimestamp": ("timestamp", lambda us: EPOCH + us * MICROSECOND),
-    _TIME + "NanoTimestamp": ("timestamp", lambda ns: EPOCH + ns // 1000 * MICROSECOND),
-    _TIME + "IsoTimestamp": ("timestamp", lambda text: _utc(datetime.fromisoformat(text))),
-    _TIME + "ZonedTimestamp": ("zoned", lambda text: _utc(datetime.fromisoformat(text))),
-    "io.debezium.data.Json": ("json", str),
-    "io.debezium.data.Uuid": ("uuid", str),
-    "io.debezium.data.VariableScaleDecimal": ("decimal", lambda found: decimal_of(found["value"], found["scale"])),
+_INFERRED: Final = {
+    bool: "boolean",
+    int: "int64",
+    float: "double",
+    Decimal: "decimal",
+    str: "string",
+    bytes: "bytes",
+    type(None): "",
 }
+
+
+_KINDS: Final = {"local-timestamp": "timestamp", "timestamp": "zoned"} | {
+    k: k for k in ("date", "time", "json", "uuid")
+}
+"""The column types of logical types."""
 
 
 class Cell(NamedTuple):
@@ -91,34 +83,64 @@ class Write:
         return [cell.value for cell in (*self.values.values(), *self.key.values())]
 
 
-def _cell(name: str, value: Any, schema: Schema | None) -> Cell:
-    if schema is not None and schema.name == DECIMAL_NAME:
-        return Cell("decimal", value, int(schema.parameters["scale"]))
-    if schema is not None and schema.name == _BITS:  # little-endian, and maybe without its leading zeros
+def _moment(type_: Type, value: Any) -> Any:
+    """Return a time of day as text, since MySQL's is also a duration, and a timestamp in UTC without its zone."""
+    if type(value) is int and value * type_.unit_ns % US:
+        raise ValueError(f"{value} ns has a fraction of a microsecond, which the database would drop")
+    if type_.kind == "time":
+        return str(parse_moment("time", value)) if isinstance(value, str) else time_text(type_, value).rstrip("Z")
+    if isinstance(value, int | str):
+        value = (
+            moment_of(type_.kind, type_.unit_ns, value) if type(value) is int else parse_moment(type_.kind, str(value))
+        )
+    return value.astimezone(UTC).replace(tzinfo=None) if isinstance(value, datetime) and value.tzinfo else value
+
+
+def _single(value: float) -> float:
+    """Round to the exact float32 value, in case the column is later widened to a double."""
+    return float(struct.unpack("f", struct.pack("f", value))[0]) if abs(value) < 3.5e38 else value
+
+
+def _json(value: Any) -> str:
+    return write_json(value).decode()
+
+
+def _column(name: str, schema: Schema) -> tuple[str, Convert | None, int]:
+    """Return the `kind` of a field's cells, the conversion of its non-null values, and their `scale`."""
+    type_ = meaning_of(schema)
+    if schema.name == _BITS:  # little-endian, and maybe without its leading zeros
         length = int(schema.parameters.get("length", 2**31 - 1))
-        return Cell("bits", value and value[::-1].rjust((length + 7) // 8 * (length <= 4096), b"\0"), length)
-    if schema is not None and schema.name in _LOGICAL:
-        kind, convert = _LOGICAL[schema.name]
-        try:
-            return Cell(kind, None if value is None else convert(value))
-        except (ValueError, OverflowError) as error:
-            raise DataError(f"the field {name!r} is not a {schema.name} that SQL can hold: {error}") from None
-    kind = _INFERRED.get(type(value), "map") if schema is None else schema.type.value
-    if kind in ("array", "map", "struct"):
-        return Cell("json", None if value is None else json.dumps(value, default=_json_text))
-    # Round to the exact float32 value, in case the column is later widened to a double.
-    if kind == "float" and value is not None and abs(value) < 3.5e38:
-        value = struct.unpack("f", struct.pack("f", value))[0]
-    return Cell(kind, value, has_schema=schema is not None)
+        return "bits", lambda data: data and data[::-1].rjust((length + 7) // 8 * (length <= 4096), b"\0"), length
+    if type_.kind in ("decimal", "unsigned"):
+        return (
+            "decimal",
+            named(name, decimal),
+            0 if type_.kind == "unsigned" else type_.scale if type_.precision else 30,
+        )
+    if type_.kind in _KINDS:
+        kind = "timestamp" if schema.name == TIMESTAMP_NAME else _KINDS[type_.kind]  # as in the JDBC sinks
+        return kind, named(name, partial(_moment, type_)) if type_.kind in TIMES else str, 30
+    if schema.type in ("array", "map", "struct"):
+        form = json_form(schema, path=name)
+        return "json", _json if form is None else lambda value: _json(form(value)), 30
+    return schema.type.value, _single if schema.type is SchemaType.FLOAT32 else None, 30
 
 
-def _json_text(value: Any) -> str:
-    return value.hex() if isinstance(value, bytes) else str(value)
+_columns: Final = PerSchema(lambda row: {field.name: _column(field.name, field.schema) for field in row.fields})
+
+
+def _cell(value: Any, column: tuple[str, Convert | None, int] | None) -> Cell:
+    if column is not None:
+        kind, convert, scale = column
+        return Cell(kind, value if convert is None or value is None else convert(value), scale)
+    if (kind_of_value := _INFERRED.get(type(value))) is not None:
+        return Cell(kind_of_value, value, has_schema=False)
+    return Cell("json", _json(value))
 
 
 def _cells(row: Mapping[str, Any], schema: Schema | None) -> dict[str, Cell]:
-    schemas = schema.field_schemas if schema else {}
-    return {name: _cell(name, value, schemas.get(name)) for name, value in row.items()}
+    columns = _columns(schema) if schema else {}
+    return {name: _cell(value, columns.get(name)) for name, value in row.items()}
 
 
 def _move(record: SinkRecord, key: dict[str, Cell], source: Mapping[str, Any]) -> Move | None:
@@ -152,7 +174,7 @@ def _key(config: JdbcConfig, record: SinkRecord, values: dict[str, Cell]) -> dic
                 f"the record's key would overwrite its field {name!r}. Set pk.mode=record_value and pk.fields={name} "
                 "to use that field as the primary key, or name another column for the record's key in pk.fields"
             )
-        values = {name: _cell(name, record.key, record.key_schema)}
+        values = {name: _cell(record.key, record.key_schema and _column(name, record.key_schema))}
     key = {name: values.get(name, Cell("", None)) for name in config.pk_fields or values or ("id",)}
     if missing := [name for name, cell in key.items() if cell.value is None]:
         raise DataError(

@@ -1,0 +1,145 @@
+"""What Connect's values mean, for sinks: as rows of a `Type`, and as JSON."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Sequence
+from datetime import date, time
+from decimal import Decimal
+from functools import partial
+from itertools import chain
+from typing import Any, Final
+
+from msgspec.structs import replace
+
+from ottla._schemas.inference import inferred
+from ottla._schemas.logical import DAY, INFINITE, logical_type, moment_of
+from ottla._schemas.resolution import has_columns, is_tagged, row_type
+from ottla._schemas.types import MS, NULL, US, Field, Type, decimal_of
+from ottla._schemas.values import Convert, Mismatch
+from ottla.connect.api import DataError, Schema, SchemaType
+from ottla.connect.connectors.changes.types import clock_text
+from ottla.connect.convert.typed import to_type, typed_values
+from ottla.connect.schema import PerSchema
+
+UNKNOWN: Final = Field("_", NULL)
+"""The only field of an object that has had none so far. Like each field of the type `NULL`, it gets no column."""
+TIMES: Final = ("date", "time", "timestamp", "local-timestamp")
+_INFINITE: Final = {number: text for text, number in INFINITE.items()}
+_typed_values: Final = PerSchema(typed_values)
+
+
+def inferred_type(values: Iterable[Any], known: Type = NULL) -> Type:
+    """Return the type of values without a schema, or raise `Mismatch`. It is `known` itself if that holds them."""
+    found = inferred(values := list(values), known, strict=True)
+    return known if found is known else _limited(found, lambda: values, ())
+
+
+def _limited(type_: Type, values: Callable[[], Iterable[Any]], path: tuple[str, ...]) -> Type:
+    """One record must not turn a column of integers into decimals, or one of decimals into text."""
+    if type_.kind == "decimal" and (
+        type_.precision > 38 or any(type(n) is int and n.bit_length() > 63 for n in values())
+    ):
+        (error := Mismatch("is a number that does not fit its column: it has too many digits")).path.extend(path)
+        raise error
+    if type_.kind == "array":
+        return replace(type_, parts=(_limited(type_.parts[0], lambda: chain(*filter(None, values())), path),))
+    if type_.kind != "record":
+        return type_
+
+    def limited(field: Field) -> Field:
+        part = _limited(field.type, lambda: (row.get(field.name) for row in values() if row), (*path, field.name))
+        return replace(field, type=part)
+
+    return replace(type_, fields=tuple(map(limited, type_.fields)) or (UNKNOWN,))
+
+
+def typed_rows(values: Sequence[Any], schema: Schema) -> tuple[Type, Sequence[Any]]:
+    """Return the record type of values with a schema, and the values as its rows. A scalar is the field `value`."""
+    if (convert := _typed_values(schema)) is not None:
+        values = [None if value is None else convert(value) for value in values]
+    type_ = to_type(schema)
+    return row_type(type_), values if has_columns(type_) else [{"value": value} for value in values]
+
+
+def meaning_of(schema: Schema) -> Type:
+    """Return the type of a schema, by its logical name if it has one."""
+    return logical_type(to_type(schema))
+
+
+def decimal(value: Any) -> Decimal:
+    """Return the number in a value whose meaning is a decimal."""
+    return decimal_of(value["value"], value["scale"]) if isinstance(value, dict) else Decimal(value)
+
+
+def time_text(type_: Type, value: Any) -> str:
+    """Write a date or a time in ISO 8601, or raise `ValueError`. MySQL's TIME can be a duration such as -100:00."""
+    if isinstance(value, str):
+        return value
+    if isinstance(value, date | time):
+        return str(value.isoformat()).replace("+00:00", "Z")
+    if value in _INFINITE:
+        return _INFINITE[value]
+    microseconds, rest = divmod(value * type_.unit_ns, US)
+    if type_.kind == "time" and (rest or not 0 <= value * type_.unit_ns < DAY):
+        return clock_text(microseconds) + f"{rest:03}" * bool(rest)
+    if type_.kind in ("date", "time"):
+        return str(moment_of(type_.kind, US, microseconds).isoformat())
+    text = moment_of("local-timestamp", US, microseconds).isoformat(
+        "T", "milliseconds" if type_.unit_ns == MS else "microseconds"
+    )
+    return f"{text}{f'{rest:03}' * bool(rest)}Z"
+
+
+def json_form(schema: Schema | None, number: Callable[[Decimal], Any] | None = None, path: str = "") -> Convert | None:
+    """Return the conversion of a schema's non-null values for JSON, or None if they need none.
+
+    Times become text, a union becomes an object with one entry for its branch, and decimals pass through `number`. The
+    conversion raises `DataError`.
+    """
+    if schema is None:
+        return None
+    if (type_ := meaning_of(schema)).kind in TIMES:
+        return named(path, partial(time_text, type_))
+    if type_.kind == "decimal" and (number is not None or schema.fields):
+        return named(path, lambda value: number(decimal(value)) if number else decimal(value))
+    if schema.type is SchemaType.STRUCT:
+        parts = [(f.name, form) for f in schema.fields if (form := json_form(f.schema, number, f"{path}.{f.name}"))]
+
+        def record(row: dict[str, Any]) -> dict[str, Any]:
+            return row | {name: form(part) for name, form in parts if (part := row.get(name)) is not None}
+
+        if is_tagged(type_):
+            return lambda row: {name: part for name, part in record(row).items() if part is not None}
+        return record if parts else None
+    element, key = (_nullable(json_form(part, number, path)) for part in (schema.element, schema.key))
+    if schema.type is SchemaType.MAP:
+        return lambda entries: {str(key(name)): element(part) for name, part in entries.items()}
+    return None if element is _same else lambda values: list(map(element, values))
+
+
+_json_forms: Final = PerSchema(lambda schema: _nullable(json_form(schema)))
+
+
+def as_json(value: Any, schema: Schema | None) -> Any:
+    """Convert a value by `json_form`."""
+    return value if schema is None else _json_forms(schema)(value)
+
+
+def named(path: str, convert: Convert) -> Convert:
+    """Return a conversion that raises `DataError` with the name of its field."""
+
+    def checked(value: Any) -> Any:
+        try:
+            return convert(value)
+        except (ValueError, ArithmeticError) as error:
+            raise DataError(f"the field {path.lstrip('.') or 'value'!r} cannot be written: {error}") from None
+
+    return checked
+
+
+def _same(value: Any) -> Any:
+    return value
+
+
+def _nullable(convert: Convert | None) -> Convert:
+    return _same if convert is None else lambda value: None if value is None else convert(value)
