@@ -1,0 +1,46 @@
+"""The property test of the type model, with the SQL sink and a real PostgreSQL as the reader."""
+
+from __future__ import annotations
+
+import base64
+from contextlib import suppress
+from datetime import date, time
+from pathlib import Path
+from typing import Any
+
+import psycopg
+import pytest
+from psycopg.rows import dict_row
+from psycopg.types.json import set_json_loads
+
+from tests.kit.commands import Ottla, ottla  # noqa: F401
+from tests.schemas.judge.cases import Case
+from tests.schemas.judge.test_readers import Pairs, Reader, Setup, cases_of, judge, loads, through_sink
+from tests.systems.databases import PostgreSql
+
+pytestmark = pytest.mark.systems
+
+
+def as_text(value: Any) -> Any:
+    """Give a column's value the form that it has inside a JSON column."""
+    if isinstance(value, bytes):
+        return base64.b64encode(value).decode()
+    return value.isoformat() if isinstance(value, date | time) else value
+
+
+def test_the_sql_sink_stores_each_value_as_it_was_written(ottla: Ottla, tmp_path: Path) -> None:  # noqa: F811
+    def by_sql_sink(setup: Setup, case: Case) -> Pairs:
+        def rows() -> list[Any]:
+            with psycopg.connect(url, row_factory=dict_row) as connection, suppress(psycopg.errors.UndefinedTable):
+                set_json_loads(loads, connection)
+                found = connection.execute(f"SELECT * FROM {case.topic} ORDER BY __connect_offset")
+                return [{name: as_text(value) for name, value in row.items()} for row in found]
+            return []
+
+        config = {"connector.class": "JdbcSink", "connection.url": url, "pk.mode": "kafka"}
+        return through_sink(setup, case, "sql", config | {"auto.create": "true", "auto.evolve": "true"}, rows)
+
+    (tmp_path / "server").mkdir()
+    with PostgreSql(tmp_path / "server") as server:
+        url = f"postgresql://postgres@127.0.0.1:{server.port}/postgres"
+        judge(ottla, tmp_path, cases_of([0]), {"postgresql": Reader(by_sql_sink, resolves=False, is_text=True)})
