@@ -90,6 +90,10 @@ class _Sent:
     advanced: Offsets | None = None
     """The offsets to commit in place of those of the records."""
 
+    @property
+    def offsets(self) -> Offsets:
+        return last_offsets(self.kept) if self.advanced is None else self.advanced
+
 
 def last_offsets(records: Sequence[SourceRecord]) -> Offsets:
     """Return the last offset of each source partition in these records."""
@@ -284,7 +288,9 @@ class SourceRunner:
             self._sent.append(_Sent((), kept, topics, deliveries, offsets_before(polled, failure[1])))
             self._enqueued.set()
             raise failure[0]
-        return _Sent(records, kept, topics, deliveries)
+        if one_by_one or is_overridden(self._task.on_written):
+            return _Sent(records, kept, topics, deliveries)
+        return _Sent((), (), topics, deliveries, last_offsets(kept))  # free the records while they are in the cache
 
     async def _send_many(
         self, produced: Sequence[Produced], kept: Sequence[SourceRecord]
@@ -338,8 +344,7 @@ class SourceRunner:
                     else:
                         await self._reject_denied([record], error)
             await self._calls(self._task.on_offsets_assigned, written)
-        offsets = last_offsets(sent.kept) if sent.advanced is None else sent.advanced
-        self._written |= {partition_key(pair[0]): pair for pair in offsets}
+        self._written |= {partition_key(pair[0]): pair for pair in sent.offsets}
         await self._calls(self._task.on_written, sent.records)
         await self._worker.on_topics(sent.topics)
 
@@ -378,6 +383,7 @@ class SourceRunner:
             except KafkaError as error:
                 await self._reject_denied(records, error)
                 self._sent.append(_Sent(records, (), set(), []))
+            del records
             self._enqueued.set()
             while len(self._sent) > POLLS_IN_FLIGHT_MAX:
                 await self._drained.wait()
@@ -449,7 +455,7 @@ class SourceRunner:
         async with self._producer.transaction():
             while True:
                 everything.append(sent := await self._send(records))
-                offsets |= {partition_key(pair[0]): pair for pair in last_offsets(sent.kept)}
+                offsets |= {partition_key(pair[0]): pair for pair in sent.offsets}
                 if trio.current_time() >= deadline or self._stop.is_set():
                     break
                 records = await self._poll()

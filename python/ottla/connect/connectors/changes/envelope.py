@@ -184,7 +184,8 @@ class Table(Generic[C]):
 
     def key_of(self, row: Row) -> dict[str, Any] | None:
         """Return the record key of a converted row."""
-        return {name: row[name] for name in self.key} or None
+        key = self.key
+        return {key[0]: row[key[0]]} if len(key) == 1 else {name: row[name] for name in key} or None
 
     @cached_property
     def record(self) -> Callable[[Operation, Row | None, Row | None, Json, int], SourceRecord]:

@@ -12,7 +12,9 @@ from ottla.connect.connectors.changes.reader import Reader
 
 START: Final = 25
 """The index of a message in the replication protocol's XLogData."""
-OPERATIONS: Final[dict[int, Operation]] = {ord("I"): "c", ord("U"): "u", ord("D"): "d"}
+FIRST_ROW: Final = START + 6
+INSERT: Final = ord("I")
+OPERATIONS: Final[dict[int, Operation]] = {INSERT: "c", ord("U"): "u", ord("D"): "d"}
 _EPOCH_US: Final = 946_684_800_000_000
 _NEW, _FULL = b"NO"
 Values = list[str | None]
@@ -109,8 +111,8 @@ def decode(data: bytes) -> list[Begin | Commit | Relation | Truncate | TypeName 
 
 def rows(data: bytes, unavailable: Unavailable) -> tuple[Values | None, Values | None, bool]:
     """Decode the XLogData of a row change. Return the old and new row, and whether the old one is only a key."""
-    first, at = pgoutput_row(data, START + 6, unavailable)
-    if (which := data[START + 5]) == _NEW:
+    first, at = pgoutput_row(data, FIRST_ROW, unavailable)
+    if (which := data[FIRST_ROW - 1]) == _NEW:
         return None, first, False
     if at == len(data):
         return first, None, which != _FULL

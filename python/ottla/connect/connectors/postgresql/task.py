@@ -11,6 +11,7 @@ from contextlib import closing
 from itertools import chain, pairwise
 from typing import Any, Final
 
+from ottla._native import pgoutput_row
 from ottla.connect import api
 from ottla.connect.api import INT64, STRING, ConfigError, ConnectError, Json, SourceRecord, optional
 from ottla.connect.connectors.changes.config import is_listed
@@ -31,7 +32,15 @@ from ottla.connect.connectors.postgresql import pgoutput, replication
 from ottla.connect.connectors.postgresql.columns import SOURCE
 from ottla.connect.connectors.postgresql.config import PostgresConfig
 from ottla.connect.connectors.postgresql.database import Database, explained, open_connection
-from ottla.connect.connectors.postgresql.pgoutput import OPERATIONS, START, Relation, Unavailable, Values
+from ottla.connect.connectors.postgresql.pgoutput import (
+    FIRST_ROW,
+    INSERT,
+    OPERATIONS,
+    START,
+    Relation,
+    Unavailable,
+    Values,
+)
 from ottla.connect.connectors.postgresql.replication import PublicationMissing, Replication
 
 log = logging.getLogger("ottla.connect.postgresql")
@@ -52,7 +61,7 @@ class _Logged:
         self._names = [attribute.name for attribute in relation.attributes]
         self.source: dict[str, Any] = {}
         """What the changes of `transaction` share."""
-        self.transaction = 0
+        self.sequence, self.has_plain_inserts, self.transaction = "", False, 0
         self._describe()
 
     def _describe(self) -> None:
@@ -273,14 +282,9 @@ class PostgresTask(LogTask[PostgresConfig]):
             self.is_replaying |= (lsn, self._imported_count) <= last
         return [] if self.is_replaying else records
 
-    def _shared_source(self, table: TableId) -> dict[str, Any]:
-        """Return what the `source` of a transaction's changes to a table have in common."""
-        return {**self._source, "schema": table.database, "table": table.table}
-
-    def _source_at(self, shared: dict[str, Any], lsn: int) -> Json:
-        source = shared.copy()
-        source["lsn"], source["sequence"] = lsn, f'["{self._lsn}","{lsn}"]'
-        return source
+    def _source_at(self, table: TableId, lsn: int) -> dict[str, Any]:
+        place = {"schema": table.database, "table": table.table, "lsn": lsn, "sequence": f'["{self._lsn}","{lsn}"]'}
+        return self._source | place
 
     def _on_row(self, records: list[SourceRecord], lsn: int, data: bytes) -> None:
         if self._imported or self._delivered[0]:
@@ -289,19 +293,22 @@ class PostgresTask(LogTask[PostgresConfig]):
             self._count, self.is_replaying = self._count + 1, False
         if (logged := self._tables[_OID(data, START + 1)[0]]) is None:
             return
+        if logged.transaction != self._transaction:
+            logged.transaction, logged.source = self._transaction, self._source_at(logged.table.id, lsn)
+            logged.sequence, logged.has_plain_inserts = f'["{self._lsn}","', self.has_plain_inserts(logged.table)
+        source = logged.source.copy()
+        source["lsn"], source["sequence"] = lsn, f'{logged.sequence}{lsn}"]'
+        if data[START] == INSERT and logged.has_plain_inserts and not self.chunks.scans:
+            row, table = logged.row(pgoutput_row(data, FIRST_ROW, self._unavailable)[0]), logged.table
+            records.append(table.record("c", None, table.converted(row), source, self.now_ms))
+            return
         old, new, is_key = pgoutput.rows(data, self._unavailable)
         before = None if old is None else logged.row(old, is_key)
         after = None if new is None else logged.row(new)
         table, operation = logged.table, OPERATIONS[data[START]]
         if self.chunks.scans:
             self._note(table, operation, table.row(before), table.row(after))
-        if logged.transaction != self._transaction:
-            logged.transaction, logged.source = self._transaction, self._shared_source(table.id)
-        source = self._source_at(logged.source, lsn)
-        if operation == "c" and after is not None and self.has_plain_inserts(table):
-            records.append(table.record("c", None, table.converted(after), source, self.now_ms))
-        else:
-            self.emit(records, table, operation, before, after, source)
+        self.emit(records, table, operation, before, after, source)
 
     def _note(self, table: Table[PlainColumn], operation: Any, before: Row | None, after: Row | None) -> None:
         known = {name: value for name, value in (after or {}).items() if value is not self._unavailable}
@@ -334,9 +341,7 @@ class PostgresTask(LogTask[PostgresConfig]):
                 kept = self._next_change(records, lsn)
                 if logged := self._tables[oid]:
                     self.on_altered(logged.table.id)
-                    self.emit(
-                        kept, logged.table, "t", None, None, self._source_at(self._shared_source(logged.table.id), lsn)
-                    )
+                    self.emit(kept, logged.table, "t", None, None, self._source_at(logged.table.id, lsn))
             case pgoutput.TypeName(oid, name):
                 self.database.type_names[oid] = name
             case pgoutput.Origin():
@@ -358,7 +363,7 @@ class PostgresTask(LogTask[PostgresConfig]):
         value = {
             "op": "m",
             "ts_ms": now_ms(),
-            "source": self._source_at(self._shared_source(TableId("", "")), message.lsn),
+            "source": self._source_at(TableId("", ""), message.lsn),
         }
         record = SourceRecord(
             topic=config.topic("message"),
