@@ -50,7 +50,7 @@ def scale_of(schema: Schema) -> int:
     return scale
 
 
-def plain_form(schema: Schema) -> tuple[type, Callable[[Any], Any], Callable[[Any], Any]] | None:
+def plain_form(schema: Schema) -> tuple[Any, Callable[[Any], Any], Callable[[Any], Any]] | None:
     """Return a logical type's Python type and its conversions to and from the underlying type.
 
     Return None if the schema is not one of Connect's logical types.

@@ -47,7 +47,8 @@ def epoch_steps(schema: Schema) -> list[Converter]:
     logical = LOGICAL.get(schema.name)
     if logical is None or logical.kind != "local-timestamp" or logical.unit_ns < US:
         return []
-    return [EPOCH.__rsub__, (logical.unit_ns // US * MICROSECOND).__rfloordiv__]
+    unit = logical.unit_ns // US * MICROSECOND
+    return [EPOCH.__rsub__, unit.__rfloordiv__]  # type: ignore[attr-defined]
 
 
 def iso(value: datetime) -> str:

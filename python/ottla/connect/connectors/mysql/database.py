@@ -338,7 +338,7 @@ class Database:
         try:
             with pymysql.connect(**connection_settings(self._config), init_command=session) as connection:
                 found = map(table.named, _rows(connection, _select(table, condition)))
-                while rows := list(islice(found, self._config.max_batch_size)):
+                while rows := list[Row](islice(found, self._config.max_batch_size)):
                     yield rows
         except pymysql.MySQLError as error:
             raise explain(self._config, error) from error
