@@ -22,7 +22,7 @@ from ottla.broker.remote.bucket import HUNG_S, Bucket, ObjectCorrupt, concurrent
 from ottla.broker.remote.core import layout
 from ottla.broker.remote.core.manifest import Aborted, Chunk, Row
 from ottla.broker.remote.core.snapshot import decode_snapshot
-from ottla.broker.remote.core.wal import continuation
+from ottla.broker.remote.core.wal import MissingRecords, continuation
 from ottla.broker.remote.folder import Folder, next_object
 from ottla.broker.remote.runtime import read_cluster
 from ottla.broker.remote.wal_reader import read_log
@@ -131,6 +131,8 @@ class StoredPartition:
         self.open_from: int | None = None
         """The first offset of the oldest open transaction."""
         self.tail: list[Part] = []
+        self.may_lack_tail = False
+        """Whether the topic was deleted without an upload of its tail, which the write-ahead log then does not keep."""
         self._tail_aborted: list[Aborted] = []
 
     @property
@@ -160,12 +162,18 @@ class StoredPartition:
             pieces = await read_log(bucket, await bucket.list(f"wal/{wal}"), members)
             # A leader trims the log only after it has written the manifest.
             await concurrently(Folder.read, [partition.folder for partition in members.values()], 16)
+            deleted = {layout.parse_tombstone(mark.key)[0] for mark in await bucket.list("deleted")}
             for claim, partition in members.items():
                 manifest = partition.folder.manifest
                 partition.open_from = manifest.open_from
                 if (manifest.wal, manifest.claim) == (wal, claim[2]):
-                    where = f"{bucket.store.url}/wal/{wal}"
-                    await partition.add_tail(continuation(pieces.pop(claim), manifest.end_offset, where)[0])
+                    where, found = f"{bucket.store.url}/wal/{wal}", pieces.pop(claim)
+                    try:
+                        await partition.add_tail(continuation(found, manifest.end_offset, where)[0])
+                    except MissingRecords:
+                        if claim[0] not in deleted:
+                            raise
+                    partition.may_lack_tail = claim[0] in deleted
                 elif manifest.wal is not None:
                     continue
                 unread.remove(partition)

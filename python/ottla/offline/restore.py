@@ -420,6 +420,8 @@ async def _read_records(
         if local is not None:
             local.close(end_offset)
         has_records = end_offset > folder.manifest.start_offset
+        if at_ms is not None and late_offset is None and partition.may_lack_tail:
+            topic.is_incomplete = True
         if at_ms is not None and _has_shrunk(folder.manifest, at_ms, has_records, None if past else late_offset):
             topic.is_incomplete = True
         topic.is_incomplete |= at_ms is not None and folder.manifest.tiering_epoch > tiering_epoch(topic.config)

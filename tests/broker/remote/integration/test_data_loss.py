@@ -12,6 +12,7 @@ import trio
 import ottla
 from ottla._native import Partition
 from ottla._objects.directory import DirectoryStore
+from ottla.broker.clock import wall_ms
 from ottla.broker.remote.janitor import Janitor
 from ottla.client import EARLIEST, NewTopic, ResourceType
 from ottla.offline.restore import restore
@@ -101,3 +102,25 @@ def test_a_slow_deletion_spares_the_objects_of_tiering_that_is_on_again(
         start = listed(broker.admin, "t", EARLIEST)
         assert start <= 10
         assert consume(servers, "t", 20 - start) == numbered(20 - start, start)
+
+
+def test_a_restore_to_a_time_names_a_deleted_topic_whose_tail_is_partly_gone(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    bucket, delete = tmp_path / "bucket", DirectoryStore.delete
+    settings = bucket_settings(bucket, ottla_remote_delete_delay_ms="20000")  # too short for an upload of the tail
+
+    def delete_only_first(store: DirectoryStore, key: str) -> None:
+        if not key.startswith("wal/") or key.endswith("0" * 20):
+            delete(store, key)
+
+    monkeypatch.setattr(DirectoryStore, "delete", delete_only_first)
+    with ottla.embedded(settings=settings) as broker:
+        produce(broker.bootstrap_servers, broker.create_topic("orders", configs=DISKLESS), numbered(3))
+        wait_until(lambda: "orders" in newest_snapshot(bucket).topic_ids)
+        at_ms = wall_ms() + 1
+        wait_until(lambda: wall_ms() > at_ms + 20)
+        broker.admin.topics.delete("orders")
+        wait_until(lambda: any(bucket.glob("deleted/*")) and not any(bucket.glob(f"wal/*/{0:020}")))
+    restored = restore(settings["ottla.remote.storage.url"], tmp_path / "past", at_ms=at_ms)
+    assert restored.incomplete_topics == ["orders"]
