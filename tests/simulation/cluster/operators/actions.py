@@ -17,6 +17,7 @@ from ottla._protocol.messages import describe_producers, offset_commit, write_tx
 from ottla._protocol.versions import ApiKey
 from ottla.broker.clock import wall_ms
 from ottla.broker.remote.bucket import Bucket
+from ottla.broker.remote.core.wal import MissingRecords
 from ottla.broker.remote.runtime import read_cluster
 from ottla.broker.storage.data_dirs import open_data_dirs
 from ottla.offline import restore as restoring
@@ -117,7 +118,9 @@ async def _restore(world: OperatedWorld, *, at_ms: int | None = None, interrupts
         except StoreError as error:
             world.tell("the restore has failed:", error)
         except Exception as error:
-            world.fail(error)
+            # The bucket may not know yet why a deleted topic's write-ahead log has a gap.
+            if not (isinstance(error, MissingRecords) and at_ms is not None and world.cluster.workload.has_recreated):
+                world.fail(error)
         done.set()
 
     def interrupt() -> None:

@@ -44,8 +44,8 @@ DISKLESS: Final = {"diskless.enable": "true"}
 TIERED: Final = {"remote.storage.enable": "true", "remote.log.delete.on.disable": "true", "segment.ms": "700"}
 TIERED_ONLY: Final = TIERED | {"diskless.enable": "false"}
 COMPACTED: Final = {"cleanup.policy": "compact", "min.cleanable.dirty.ratio": "0.01", "delete.retention.ms": "200"}
-PRECISION_MS: Final = 10_000
-"""Of a restore to a time, with the delays of this network."""
+PRECISION_MS: Final = 2_000
+"""Of a restore to a time."""
 _NUMBERS: Final = itertools.count()
 
 
@@ -87,7 +87,9 @@ class Workload:
         """Whether each transaction was committed; None while that is unknown."""
         self.sent: dict[str, int] = {} if predecessor is None else predecessor.sent
         """When each record was first sent."""
-        self.acknowledged: dict[str, int] = {} if predecessor is None else predecessor.acknowledged
+        self.committed: dict[str, int] = {} if predecessor is None else predecessor.committed
+        """When each transaction's commit was acknowledged."""
+        self.has_recreated = False
         self._cluster, self._predecessor = cluster, predecessor
         self._is_fenced = False
         self._processes: list[Process] = []
@@ -260,7 +262,6 @@ class Workload:
         topic, record, was_fenced = self.topics[at[0]], f"{key}={'' if deletes else value}", self._is_fenced
         self.sent.setdefault(record, wall_ms())
         offset = await client.produce(at, [value], keys=[key], deletes=deletes)
-        self.acknowledged[record] = wall_ms()
         if at[0] == ORDERS or (at[0] == LEDGER and self._cluster.has_diskless):
             self._expect(not was_fenced, f"a fenced cluster has acknowledged a record of {at}")
         if at[0] == ORDERS and (inherited := self._inherited.get(ORDERS)) is not None:
@@ -283,7 +284,7 @@ class Workload:
 
     async def _recreate(self, client: Client, name: str) -> None:
         if not self._is_fenced:
-            self.topics[name].is_deleted = True
+            self.topics[name].is_deleted = self.has_recreated = True
             await self._delete(client, self.topics[name].topic_id)
             await self._create(client, name)
             await trio.sleep(3)  # until delayed duplicates of the old producer have arrived
@@ -342,6 +343,7 @@ class Workload:
             self.outcomes[key] = None if commits else False
             await client.end_transaction(commit=commits)
             self.outcomes[key] = commits
+            self.committed |= {key: wall_ms()} if commits else {}
         except TransactionEnded:
             await self._init(client)
 
@@ -436,5 +438,7 @@ class Workload:
                         keys.add(record.partition("=")[0])
                 for key in outcomes if name == LEDGER else ():
                     self._expect(outcomes[key] is not False or key not in keys, f"the aborted {key} is readable")
+                    is_due = self._cluster.has_diskless and self.committed.get(key, at_ms) < at_ms - PRECISION_MS
+                    self._expect(key in keys or not is_due, f"{key} was committed before the time, but is missing")
 
         await Client(self._cluster, "historian").run(check)  # type: ignore[arg-type]
