@@ -12,7 +12,7 @@ from collections import deque
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from functools import partial
-from typing import TYPE_CHECKING, Final, TypeAlias
+from typing import Final, TypeAlias
 
 import trio
 
@@ -27,9 +27,7 @@ from ottla.broker.remote.core import layout
 from ottla.broker.remote.core.manifest import ARRIVALS_MAX, Arrival, Row
 from ottla.broker.remote.folder import OBJECT_BYTES, Folder
 from ottla.broker.remote.janitor import HISTORY_MS
-
-if TYPE_CHECKING:
-    from ottla.broker.remote.replica import Replica
+from ottla.broker.remote.view import ReplicaView
 
 log = EventLog("bucket")
 
@@ -47,7 +45,7 @@ UNSAVED_MAX: Final = 3600
 
 @dataclass(eq=False, slots=True)
 class _Sampled:
-    replica: Replica
+    replica: ReplicaView
     partition: Partition
     epoch: int
     samples: deque[Arrival] = field(default_factory=partial(deque, maxlen=UNSAVED_MAX))
@@ -65,13 +63,13 @@ class Arrivals:
 
     def __init__(self, context: Context) -> None:
         self._context = context
-        self._sampled: dict[Replica, _Sampled] = {}
+        self._sampled: dict[ReplicaView, _Sampled] = {}
         self._busy: dict[_Sampled, None] = {}
         self._unsaved: dict[_Sampled, None] = {}
         self._has_busy = trio.Event()
         self._has_unsaved = trio.Event()
 
-    def track(self, replica: Replica) -> None:
+    def track(self, replica: ReplicaView) -> None:
         """Follow a replica's role."""
         if replica in self._sampled and self._sampled[replica].epoch == replica.leader_epoch:
             return
@@ -83,12 +81,12 @@ class Arrivals:
             self._busy[sampled] = None
             self._has_busy.set()
 
-    def untrack(self, replica: Replica) -> None:
+    def untrack(self, replica: ReplicaView) -> None:
         if (sampled := self._sampled.pop(replica, None)) is not None:
             sampled.set_quiet(False)
             self._busy.pop(sampled, None)
 
-    def on_moved(self, replica: Replica) -> None:
+    def on_moved(self, replica: ReplicaView) -> None:
         sampled = self._sampled.get(replica)
         if sampled is not None and (sampled.is_quiet or not sampled.samples) and self._sample(sampled):
             sampled.set_quiet(False)

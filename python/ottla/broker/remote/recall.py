@@ -7,10 +7,10 @@ more, and while tiering is being turned off. `controller/core/tiering_control.py
 from __future__ import annotations
 
 import math
-from collections.abc import Awaitable, Callable, Collection
+from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import trio
 
@@ -22,11 +22,9 @@ from ottla.broker.remote.bucket import concurrently
 from ottla.broker.remote.context import Context
 from ottla.broker.remote.core import policy
 from ottla.broker.remote.core.manifest import Manifest
+from ottla.broker.remote.view import ReplicaView
 from ottla.broker.threads import in_thread
 from ottla.errors import KafkaError
-
-if TYPE_CHECKING:
-    from ottla.broker.remote.replica import Replica
 
 log = EventLog("bucket")
 
@@ -39,22 +37,22 @@ REPORT_MAX_S: Final = 1.0
 class Recall:
     """The recall of one replica, whatever its role."""
 
-    def __init__(self, context: Context, replica: Replica) -> None:
+    def __init__(self, context: Context, replica: ReplicaView) -> None:
         self.agreed: tuple[int, int] | None = None
         """For a topic that leaves the bucket: its `tiering_changes`, and the offset from which to keep its records."""
-        self._context, self._replica = context, replica
+        self._context, self.replica = context, replica
         self._is_running = False
 
     def held_from(self) -> int | None:
         """Return the offset from which the local log has all records that still exist, if that is known."""
-        status = self._replica.remote.status()
+        status = self.replica.remote.status()
         if status.is_held or status.must_restart:
             return None
         return 0 if status.local_start_offset <= status.log_start_offset else status.local_start_offset
 
     def _wanted_from(self) -> int | None:
         """Return the offset from which to recall records now, if any."""
-        replica, held_from = self._replica, self.held_from()
+        replica, held_from = self.replica, self.held_from()
         wanted_from: float = 0 if replica.keeps_local else math.inf
         if replica.is_leaving:
             is_agreed = self.agreed is not None and self.agreed[0] == replica.tiering_changes
@@ -63,12 +61,12 @@ class Recall:
 
     def start_if_needed(self, nursery: trio.Nursery) -> None:
         with suppress(KafkaError):
-            if not self._is_running and self._replica.keeps_local and self._wanted_from() is not None:
+            if not self._is_running and self.replica.keeps_local and self._wanted_from() is not None:
                 self._is_running = True
                 nursery.start_soon(self._run)
 
     async def _run(self) -> None:
-        replica, delays_s, is_suspect = self._replica, backoff(RETRY_S, RETRY_MAX_S), False
+        replica, delays_s, is_suspect = self.replica, backoff(RETRY_S, RETRY_MAX_S), False
         while True:
             try:
                 if self._wanted_from() is None:
@@ -85,7 +83,7 @@ class Recall:
 
     async def _step(self, manifest: Manifest) -> bool:
         """Add one segment. Each step uses the same manifest as the one before, or a later one."""
-        context, replica, folder = self._context, self._replica, self._replica.folder
+        context, replica, folder = self._context, self.replica, self.replica.folder
         if (wanted_from := self._wanted_from()) is None:
             return True
         end_offset, from_offset = replica.remote.status().local_start_offset, max(wanted_from, manifest.start_offset)
@@ -106,20 +104,21 @@ class Recall:
 
 
 async def report_holdings(
-    context: Context, replicas: Collection[Replica], ask: Callable[[HoldingsRequest], Awaitable[Any]]
+    context: Context, recalls: Callable[[], Iterable[Recall]], ask: Callable[[HoldingsRequest], Awaitable[Any]]
 ) -> None:
     """Tell the controller what this broker holds of the topics that are leaving the bucket, until there are none.
 
     This does not need the store.
     """
     delays_s = backoff(REPORT_S, REPORT_MAX_S)
-    while leaving := [replica for replica in replicas if replica.is_leaving]:
-        holdings: dict[Replica, Holding] = {}
-        for replica in leaving:
+    while leaving := [recall for recall in recalls() if recall.replica.is_leaving]:
+        holdings: dict[Recall, Holding] = {}
+        for recall in leaving:
+            replica = recall.replica
             partition = context.metadata.image.partition(replica.topic, replica.index)
             with suppress(KafkaError):
-                if partition is not None and (offset := replica.recall.held_from()) is not None:
-                    holdings[replica] = Holding(
+                if partition is not None and (offset := recall.held_from()) is not None:
+                    holdings[recall] = Holding(
                         topic_id=replica.folder.topic_id,
                         partition=replica.index,
                         partition_epoch=partition.partition_epoch,
@@ -129,7 +128,7 @@ async def report_holdings(
         with suppress(KafkaError):
             request = HoldingsRequest(broker_id=context.metadata.node_id, holdings=tuple(holdings.values()))
             response: HoldingsResponse = await ask(request)
-            for (replica, holding), offset in zip(holdings.items(), response.offsets, strict=True):
-                replica.recall.agreed = None if offset is None else (holding.tiering_changes, offset)
-                replica.start_recall()
+            for (recall, holding), offset in zip(holdings.items(), response.offsets, strict=True):
+                recall.agreed = None if offset is None else (holding.tiering_changes, offset)
+                recall.replica.start_recall()
         await trio.sleep(next(delays_s))

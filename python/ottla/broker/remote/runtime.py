@@ -311,7 +311,9 @@ class RemoteRuntime:
             start_unless_stopped(self._context.nursery, self._report_holdings)
 
     async def _report_holdings(self) -> None:
-        await report_holdings(self._context, self.replicas.values(), self._controller.handle)
+        await report_holdings(
+            self._context, lambda: (r.recall for r in self.replicas.values()), self._controller.handle
+        )
         self._is_reporting = False
 
     async def _run_replica(self, replica: Replica) -> None:

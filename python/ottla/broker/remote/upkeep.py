@@ -9,7 +9,7 @@ import math
 from collections.abc import Sequence
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import trio
 from msgspec.structs import replace
@@ -26,11 +26,9 @@ from ottla.broker.remote.context import Context
 from ottla.broker.remote.core import policy
 from ottla.broker.remote.core.manifest import Manifest
 from ottla.broker.remote.core.schedule import inherited_age_s
+from ottla.broker.remote.view import ReplicaView
 from ottla.broker.threads import in_thread
 from ottla.errors import KafkaError
-
-if TYPE_CHECKING:
-    from ottla.broker.remote.replica import Replica
 
 RETRY_S: Final = 0.1
 RETRY_MAX_S: Final = 10.0
@@ -47,7 +45,7 @@ _MAX_TIMESTAMP: Final = slice(35, 43)
 class Upkeep:
     """The work of one claim."""
 
-    def __init__(self, context: Context, replica: Replica) -> None:
+    def __init__(self, context: Context, replica: ReplicaView) -> None:
         self._context, self._replica, self._folder = context, replica, replica.folder
         self._inherited_offset = replica.partition.offsets().log_end_offset
         self._deletes_at_s = -math.inf
