@@ -233,7 +233,10 @@ async def _plan(bucket: Bucket, at_ms: int | None, directory: Path | None, gener
     newest = image if at_ms is None else (await read_snapshot(bucket))[0]
     plan, arrivals = _Plan(image, topics), await read_arrivals(bucket, stored, at_ms)
     has_diskless = any(is_diskless(topic.config) for topic in topics.values())
+    # A restore since the snapshot may have been in use without writing one.
+    unseen_restores = 0 if generation is None else generation - 1 - layout.generation_of(image.configs)
     for name, topic in list(topics.items()):
+        topic.leader_epoch += max(unseen_restores, 0) * RESTORE_EPOCH_STEP
         if (later := newest.topics.get(topic.topic_id)) is not None:
             epoch = max(partition.leader_epoch for partition in later.partitions.values())
             topic.leader_epoch = max(topic.leader_epoch, epoch + RESTORE_EPOCH_STEP)

@@ -79,7 +79,7 @@ async def read_arrivals(bucket: Bucket, folders: Sequence[Folder], at_ms: int | 
 
     async def read(listed: Listed) -> None:
         try:
-            saved = await bucket.get(listed.key, partial(layout.unseal, SavedArrivals))  # type: ignore[arg-type]
+            saved = await bucket.get(listed.key, partial(layout.unseal, SavedArrivals))
         except ObjectMissing:
             return
         for topic_id, index, samples in saved:
