@@ -15,7 +15,8 @@ name as a prefix: `source_cluster` receives `source.cluster.*`.
 Unknown keys are ignored, except those that match the class variable `refused`: a sequence of pairs of a regular
 expression and advice for the error message. The class variable `unsupported` maps the keys of a Java plugin that are
 not implemented to the values that are still accepted, such as the default. With `reports_unknown = True`,
-validation warns of all other unknown keys.
+validation warns of all other unknown keys. `unlisted` names the keys that the REST API omits, since Kafka's plugin of
+the same name lacks them.
 """
 
 from __future__ import annotations

@@ -28,6 +28,7 @@ def _check_schema(text: str | None) -> str | None:
 
 @dataclass(frozen=True, kw_only=True)
 class JsonConfig:
+    unlisted = ("plain.types",)
     schemas_enable: Annotated[
         bool,
         Setting(

@@ -266,6 +266,7 @@ class Pages:
     async def plugin_config(self, request: Request) -> Response:
         try:
             keys = plugin_keys(plugin := plugins.find(_name(request)))
+            keys = [key for key in keys if key.name not in getattr(plugin.load().config_type, "unlisted", ())]
         except UnknownPlugin as error:
             raise RestError(404, f"Unknown plugin {_name(request)}: {error}") from None
         if problem := version_problem(request.query_params.get("version", ""), plugin.version):

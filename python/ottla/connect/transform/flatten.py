@@ -13,6 +13,7 @@ from ottla.connect.transform import KeepNulls, PartTransform, need_map, need_str
 
 @dataclass(frozen=True, kw_only=True)
 class FlattenConfig(KeepNulls):
+    unlisted = ("replace.null.with.default",)
     delimiter: Annotated[str, Setting("The separator between nested field names.", importance="MEDIUM")] = "."
 
 
