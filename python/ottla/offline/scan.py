@@ -121,7 +121,7 @@ class Scan:
 
     # Reading from brokers
 
-    def _from_brokers(self, topic: str) -> Iterator[RecordSlice]:
+    def _from_brokers(self, topic: str, read_bytes: int = READ_BYTES) -> Iterator[RecordSlice]:
         from ottla.client._environment import default_servers
         from ottla.client.sync import Admin, Consumer
 
@@ -145,7 +145,7 @@ class Scan:
         if not left:
             return
         isolation: Any = "read_committed" if self._read_committed else "read_uncommitted"
-        settings = {"fetch_max_wait_ms": 0, "max_partition_fetch_bytes": READ_BYTES, **settings}
+        settings = {"fetch_max_wait_ms": 0, "max_partition_fetch_bytes": read_bytes, **settings}
         with Consumer(servers, isolation_level=isolation, auto_offset_reset="earliest", **settings) as consumer:
             for at in sorted(left):
                 consumer.assign([at])

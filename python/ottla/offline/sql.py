@@ -24,11 +24,12 @@ from ottla.client._consumer.arrow import record_batch
 from ottla.client.sync import Admin
 from ottla.offline.decoded import METADATA, RAW, SAMPLE_RECORDS, OnError, Rows, sample_of
 from ottla.offline.pushdown import ALL_TIMES_MS, Bounds
-from ottla.offline.scan import Scan
+from ottla.offline.scan import READ_BYTES, Scan
 
 ROWS_PER_FETCH: Final = 256
 ROWS_PER_BATCH: Final = 100_000
 SAMPLE_PARTITIONS: Final = 4
+SAMPLE_READ_BYTES: Final = 256 << 10
 _MISSING_TABLE: Final = re.compile(r'Table with name "?([A-Za-z0-9._-]+)"? does not exist( because)?')
 _QUERIES: Final = ("SELECT", "EXPLAIN", "MULTI")
 """`MULTI` is a PIVOT, which first collects its columns."""
@@ -107,12 +108,12 @@ class _Topic(ds.Dataset):  # type: ignore[misc]
     def __repr__(self) -> str:
         return f"topic {self._name}"
 
-    def _read(self, offsets: Mapping[int, range]) -> Iterator[Any]:
+    def _read(self, offsets: Mapping[int, range], read_bytes: int = READ_BYTES) -> Iterator[Any]:
         if not (offsets := {index: part for index, part in offsets.items() if part}):
             return
         first, last = ({index: getattr(part, end) for index, part in offsets.items()} for end in ("start", "stop"))
         scan = Scan(self._name, from_=first, to=last, partitions=offsets, **self._session.client)
-        with closing(scan._from_brokers(self._name)) as chunks:  # type: ignore[type-var]
+        with closing(scan._from_brokers(self._name, read_bytes)) as chunks:  # type: ignore[type-var]
             yield from map(record_batch, filter(None, chunks))
 
     def _sample(self) -> list[Any]:
@@ -122,7 +123,7 @@ class _Topic(ds.Dataset):  # type: ignore[misc]
         parts = [self._offsets]
         if sum(map(len, self._offsets.values())) > SAMPLE_RECORDS:
             parts.append({index: offsets[-count:] for index, offsets in longest})
-        return [one for part in parts for one in sample_of(self._read(part))]
+        return [one for part in parts for one in sample_of(self._read(part, SAMPLE_READ_BYTES))]
 
     def scanner(self, columns: Sequence[str] | None = None, filter: Any = None, **_: Any) -> Any:
         result = pa.schema([self._schema.field(name) for name in columns or self._schema.names])
