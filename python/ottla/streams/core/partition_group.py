@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
-from itertools import compress
+from itertools import chain, compress
+from operator import attrgetter, itemgetter
 from typing import Any, Final, NamedTuple, TypeAlias
 
 from ottla._common import fast_json
 from ottla._native import RecordSlice, SourceRecords, SourceRun, source_records
-from ottla._schemas.framing import ID_HEADERS, framed
+from ottla._schemas.framing import ID_HEADERS, framed, takes_ids
 from ottla.streams.config import StreamsConfig
 from ottla.streams.core.context import TaskContext
 from ottla.streams.core.heap import Heap
@@ -74,7 +75,7 @@ class RecordQueue:
         self._topic = topic
         keys, values = spec.key_serde or config.default_key_serde, spec.value_serde or config.default_value_serde
         self._key, self._value = read_key or keys.deserialize, values.deserialize
-        has_ids = registry_of(values), registry_of(keys) or spec.copies_keys
+        has_ids = takes_ids(values.deserialize), takes_ids(keys.deserialize) or registry_of(keys) or spec.copies_keys
         self._id_headers = frozenset(compress(ID_HEADERS, has_ids))
         self._quick_value = fast_json.strict_loads if self._value is fast_json.loads else self._value
         """If this fails, `read_head` tries `_value`."""
@@ -293,7 +294,7 @@ def _with_schema_ids(
 ) -> RecordSlice | Sequence[SourceRecord]:
     """Move schema ids from these headers into the keys and values. A header would be wrong for the output's schema."""
     sources = source_records(records) if isinstance(records, RecordSlice) else records
-    if names.isdisjoint([name for record in sources for name, _ in record.headers]):
+    if names.isdisjoint(map(itemgetter(0), chain.from_iterable(filter(None, map(attrgetter("headers"), sources))))):
         return records
     moved = []
     for record in sources:
