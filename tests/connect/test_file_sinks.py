@@ -13,6 +13,7 @@ import pytest
 
 from ottla._schemas.cells import Budget
 from ottla.connect import api
+from ottla.connect.connectors.changes.types import named
 from ottla.connect.connectors.files.commits import Commits
 from ottla.connect.connectors.files.local import LocalConfig, LocalStore, LocalTask
 from ottla.connect.runtime.sink import Context
@@ -220,3 +221,11 @@ def test_a_large_integer_is_not_rounded_or_rejected_for_its_neighbours(tmp_path:
     values = [{"n": n} for n in (1, 1.5, 2**53 + 1, 2, 2.5, -(2**63) + 1)]
     files, rejected = written(tmp_path, records_of(values), format=suffix)
     assert (rows_of(files), len(files), rejected) == (values, 4, [])
+
+
+def test_debeziums_times_are_times_in_paths_and_in_json(tmp_path: Path) -> None:
+    schema = api.struct({"at": named(api.INT64, "time.MicroTimestamp"), "day": named(api.INT32, "time.Date")})
+    records = records_of([{"at": 86_400_000_001, "day": 2}], schema)
+    files, _ = written(tmp_path, records, path="{time:yyyy-MM-dd}", timestamp_field="at")
+    assert [path.partition("/")[0] for path in files] == ["1970-01-02"]
+    assert rows_of(files) == [{"at": "1970-01-02T00:00:00.000001Z", "day": "1970-01-03"}]

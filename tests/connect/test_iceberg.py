@@ -17,9 +17,11 @@ import pytest
 
 from ottla._objects.cloud import CloudStore
 from ottla._objects.directory import DirectoryStore
+from ottla._schemas.types import Field, Type
 from ottla.connect import api
 from ottla.connect.access import Access
 from ottla.connect.api import ConnectError, struct
+from ottla.connect.convert.typed import to_schema
 from ottla.connect.plugins import find
 from ottla.connect.settings import InvalidConfig, read_config
 from tests.kit import sinks, tables
@@ -456,3 +458,12 @@ def test_earlier_rows_get_the_default_of_a_new_field(topic: Topic, tmp_path: Pat
             topic.add(value, schema=schema)
         assert sync(topic, tmp_path) == []
     assert [tuple(row.values()) for row in read(tmp_path)] == [(1, "g"), (None, None), (2, "g"), (3, None), (4, "g")]
+
+
+def test_a_name_that_moves_to_another_field_leaves_no_file_with_the_old_meaning(topic: Topic, tmp_path: Path) -> None:
+    for number in (1, 2):
+        field = Field("a", Type("long", nullable=True), number=number)
+        topic.add({"a": number}, schema=to_schema(Type("record", name="M", fields=(field,), wire="message")))
+        assert sync(topic, tmp_path) == []
+    assert read(tmp_path) == [{"a_1": 1, "a": None}, {"a_1": None, "a": 2}]
+    assert [each.summary.operation.value for each in table_at(tmp_path).snapshots()] == ["append", "replace", "append"]

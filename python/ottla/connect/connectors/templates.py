@@ -10,6 +10,7 @@ from typing import Any, Final
 from ottla._common.iso_times import parse_datetime
 from ottla._common.position import restores_of
 from ottla.connect.api import DataError, SinkContext, SinkRecord
+from ottla.connect.connectors.values import as_json
 from ottla.connect.convert.text import text_of
 
 _PLACEHOLDER: Final = re.compile(r"\{(topic|key|value|partition|offset)(?:\.([^{}]+))?\}")
@@ -56,7 +57,7 @@ def time_of(record: SinkRecord, field: str | None) -> datetime:
     Raises:
         DataError: The value is not a timestamp, Unix milliseconds or ISO 8601.
     """
-    value = record.timestamp_ms if field is None else field_of(record.value, field)
+    value = record.timestamp_ms if field is None else field_of(as_json(record.value, record.value_schema), field)
     try:
         moment: Any = None if isinstance(value, bool) else value
         if isinstance(value, str):

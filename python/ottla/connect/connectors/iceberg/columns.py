@@ -147,9 +147,11 @@ class Evolution:
             return stored | {part: self._carried(stored[part], old.parts[0], new.parts[0], top)}
         fields, wanted = {field["name"]: field for field in stored["fields"]}, _fields_of(new)
         for field, before in zip(wanted, counterparts(wanted, Type("record", fields=_fields_of(old))), strict=True):
-            if before is None and field.default is not UNSET and field.default is not None:
+            # ClickHouse (chdb 4.6.0) filters by the wrong column if older files have another one of that name.
+            is_reused = field.name in fields and (before is None or before.name != field.name)
+            if is_reused or (before is None and field.default is not UNSET and field.default is not None):
                 self.replaced.add(top or field.name)
-            elif before is not None and (own := fields.get(before.name)) is not None:
+            if before is not None and (own := fields.get(before.name)) is not None:
                 kind = self._carried(own["type"], before.type, field.type, top or field.name)
                 fields[before.name] = own | {"name": field.name, "type": kind}
         return stored | {"fields": list(fields.values())}
