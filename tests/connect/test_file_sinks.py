@@ -229,3 +229,9 @@ def test_debeziums_times_are_times_in_paths_and_in_json(tmp_path: Path) -> None:
     files, _ = written(tmp_path, records, path="{time:yyyy-MM-dd}", timestamp_field="at")
     assert [path.partition("/")[0] for path in files] == ["1970-01-02"]
     assert rows_of(files) == [{"at": "1970-01-02T00:00:00.000001Z", "day": "1970-01-03"}]
+
+
+def test_json_lines_keep_decimals_and_nan(tmp_path: Path) -> None:
+    schema = api.struct({"price": api.DECIMAL(2), "x": api.FLOAT64, "raw": api.BYTES})
+    files, _ = written(tmp_path, records_of([{"price": Decimal("12.50"), "x": float("nan"), "raw": b"\xff"}], schema))
+    assert list(files.values()) == [b'{"price":12.50,"x":"NaN","raw":"/w=="}\n']

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Callable, Iterable, Sequence
 from datetime import date, time
 from decimal import Decimal
 from functools import partial
 from itertools import chain
+from math import isfinite
 from typing import Any, Final
 
 from msgspec.structs import replace
@@ -93,8 +95,8 @@ def time_text(type_: Type, value: Any) -> str:
 def json_form(schema: Schema | None, number: Callable[[Decimal], Any] | None = None, path: str = "") -> Convert | None:
     """Return the conversion of a schema's non-null values for JSON, or None if they need none.
 
-    Times become text, a union becomes an object with one entry for its branch, and decimals pass through `number`. The
-    conversion raises `DataError`.
+    Times become text, a union becomes an object with one entry for its branch, and decimals pass through `number`.
+    Without `number`, NaN and infinity become text too. The conversion raises `DataError`.
     """
     if schema is None:
         return None
@@ -102,6 +104,8 @@ def json_form(schema: Schema | None, number: Callable[[Decimal], Any] | None = N
         return named(path, partial(time_text, type_))
     if type_.kind == "decimal" and (number is not None or schema.fields):
         return named(path, lambda value: number(decimal(value)) if number else decimal(value))
+    if type_.kind in ("float", "double") and number is None:
+        return lambda value: value if isfinite(value) else json.dumps(value)
     if schema.type is SchemaType.STRUCT:
         parts = [(f.name, form) for f in schema.fields if (form := json_form(f.schema, number, f"{path}.{f.name}"))]
 

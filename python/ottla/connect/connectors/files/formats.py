@@ -13,6 +13,7 @@ from contextlib import suppress
 from dataclasses import replace as replace_schema
 from typing import Any, Final
 
+import msgspec
 from msgspec.structs import replace
 
 from ottla._schemas.cells import Budget, Cells, TooLarge, row_bytes
@@ -29,6 +30,7 @@ from ottla.connect.convert.typed import to_schema
 _NO_COLUMNS: Final = Type("record", fields=(Field("_", Type("string", nullable=True)),))
 """Parquet has no file without columns."""
 _BLOCK_ROWS: Final = 1000
+_encode_json: Final = msgspec.json.Encoder(decimal_format="number").encode
 Report = Callable[[SinkRecord, DataError], None]
 
 
@@ -85,14 +87,18 @@ class Encoder:
             return []
         return list(records)
 
+    def _json(self, value: Any, schema: Schema | None) -> bytes:
+        return write_json(value) if schema is None or self._is_compatible else _encode_json(as_json(value, schema))
+
     def _encode(self, records: Sequence[SinkRecord], inferred: Type | None) -> bytes:
         try:
             if self._suffix == "txt":
                 return "".join(text_of(r.value, r.value_schema) + "\n" for r in records).encode()
             values, schema = [record.value for record in records], records[0].value_schema
-            if self._suffix in ("csv", "json", "jsonl"):
-                values = values if self._is_compatible else [as_json(r.value, r.value_schema) for r in records]
-                return _csv(values) if self._suffix == "csv" else b"".join(write_json(row) + b"\n" for row in values)
+            if self._suffix == "csv":
+                return _csv(values if self._is_compatible else [as_json(r.value, r.value_schema) for r in records])
+            if self._suffix in ("json", "jsonl"):
+                return b"".join(self._json(record.value, record.value_schema) + b"\n" for record in records)
             if schema is not None:
                 return _avro(schema, values) if self._suffix == "avro" else _parquet(*typed_rows(values, schema))
             assert inferred is not None
