@@ -55,8 +55,7 @@ class Model:
             self._document = msgspec.json.schema(kind)
             _add_time_formats(inspect.type_info(kind), self._document, self._document.get("$defs", {}), set())
             _add_classes(inspect.type_info(kind), self._classes, set())
-            convert = msgspec.convert
-            self.from_plain = lambda value: convert(value, kind, str_keys=True)
+            self.from_plain = _converter(kind)
             self.to_json, self.from_json = msgspec.json.Encoder().encode, msgspec.json.Decoder(kind).decode
             return
         self._document, self._classes = own.json_schema(), own.classes()
@@ -138,6 +137,22 @@ class Model:
             if "properties" in node:
                 node.setdefault("additionalProperties", False)
         return json.dumps({"$schema": _DIALECT} | root | ({"$defs": definitions} if definitions else {}))
+
+
+def _converter(kind: Any) -> Callable[[Any], Any]:
+    """`msgspec.convert` inspects a type in every call, unless it is a `Struct` or the field of one."""
+    convert = msgspec.convert
+    if isinstance(kind, type(msgspec.Struct)):
+        return lambda value: convert(value, kind, str_keys=True)
+    holder: Any = msgspec.defstruct("Holder", [("value", kind)], array_like=True)
+
+    def from_plain(value: Any) -> Any:
+        try:
+            return convert((value,), holder, str_keys=True).value
+        except msgspec.ValidationError as error:
+            raise msgspec.ValidationError(str(error).replace(" - at `$[0]`", "").replace("`$[0]", "`$")) from None
+
+    return from_plain
 
 
 def _letters(name: str) -> str:

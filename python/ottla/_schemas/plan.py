@@ -122,7 +122,8 @@ class Source(Struct, frozen=True):
     def node(self, kind: str, label: str = "", **attributes: Any) -> Node:
         """Return a node for writing a value that is not a record."""
         convert = {"array": _list, "map": _with_text_keys}.get(kind) or partial(self._scalar, kind)
-        return Node(kind, label=label or f"of type {kind}", coerce=partial(self._coerce, convert), **attributes)
+        coerce = partial(self._coerce, convert, kind in ("enum", "string"))
+        return Node(kind, label=label or f"of type {kind}", coerce=coerce, **attributes)
 
     def record(self, name: str, fields: Sequence[str]) -> Node:
         """Return the node for a record, without its parts."""
@@ -135,9 +136,10 @@ class Source(Struct, frozen=True):
 
         return Node("record", object=classes, label=f"of type {name}", coerce=convert)
 
-    def _coerce(self, convert: Convert, value: Any) -> Any:
+    def _coerce(self, convert: Convert, takes_text: bool, value: Any) -> Any:
         if isinstance(value, Enum):
-            value = value.value
+            if type(value := value._value_) is str and takes_text:
+                return value
         if self.model is None:
             return convert(value)
         with suppress(TypeError, ValueError):
