@@ -5,7 +5,7 @@ use std::fmt::Write;
 /// About 39 000 digits. Converting between bytes and digits takes quadratic time.
 pub const BYTES_MAX: usize = 16 << 10;
 const DIGITS_MAX: usize = 39_000;
-/// The largest scale of any supported database (PostgreSQL's).
+/// The largest scale of any supported database.
 const SCALE_MAX: u32 = 16_383;
 const CHUNK: u64 = 1_000_000_000;
 
@@ -62,7 +62,7 @@ pub fn to_text(unscaled: &[u8], scale: i32) -> Result<String, String> {
 pub struct Digits {
     is_negative: bool,
     /// Without leading zeros, so zero has none.
-    digits: Vec<u8>,
+    text: Vec<u8>,
     /// The number of places.
     pub scale: i32,
 }
@@ -79,30 +79,30 @@ impl Digits {
         let is_valid = digits.len() <= DIGITS_MAX && digits.iter().all(u8::is_ascii_digit);
         (is_valid && scale.unsigned_abs() <= SCALE_MAX).then_some(Self {
             is_negative: unsigned.len() < number.len(),
-            digits,
+            text: digits,
             scale,
         })
     }
 
     /// The number of digits.
     pub fn precision(&self) -> usize {
-        self.digits.len().max(1)
+        self.text.len().max(1)
     }
 
     /// Returns whether the value is exact with this scale, and within the limits.
     pub fn fits(&self, scale: i32) -> bool {
-        let zeros = self.digits.iter().rev().take_while(|digit| **digit == b'0').count();
+        let zeros = self.text.iter().rev().take_while(|digit| **digit == b'0').count();
         let added = i64::from(scale) - i64::from(self.scale);
-        let is_exact = -added <= zeros as i64 && self.digits.len() as i64 + added <= DIGITS_MAX as i64;
-        scale.unsigned_abs() <= SCALE_MAX && (self.digits.is_empty() || is_exact)
+        let is_exact = -added <= zeros as i64 && self.text.len() as i64 + added <= DIGITS_MAX as i64;
+        scale.unsigned_abs() <= SCALE_MAX && (self.text.is_empty() || is_exact)
     }
 
     /// Returns the same value with another scale, if it `fits`.
     pub fn rescaled(mut self, scale: i32) -> Option<Self> {
         self.fits(scale).then(|| {
-            if !self.digits.is_empty() {
-                let count = self.digits.len() as i32 + scale - self.scale;
-                self.digits.resize(count as usize, b'0');
+            if !self.text.is_empty() {
+                let count = self.text.len() as i32 + scale - self.scale;
+                self.text.resize(count as usize, b'0');
             }
             Self { scale, ..self }
         })
@@ -110,8 +110,8 @@ impl Digits {
 
     /// Returns the unscaled number in the fewest bytes.
     pub fn unscaled(&self) -> Vec<u8> {
-        let mut bytes = vec![0; self.digits.len() / 2 + 2];
-        for chunk in self.digits.chunks(16) {
+        let mut bytes = vec![0; self.text.len() / 2 + 2];
+        for chunk in self.text.chunks(16) {
             let factor = 10_u64.pow(chunk.len() as u32);
             let mut carry = chunk
                 .iter()

@@ -24,6 +24,7 @@ pub enum Cause {
 }
 
 #[cold]
+#[allow(clippy::unnecessary_box_returns)] // `Outcome` holds it boxed
 fn raised(error: PyErr) -> Box<Fault<Cause>> {
     Fault::of(Problem::Other(Cause::Raised(error)))
 }
