@@ -227,7 +227,7 @@ class Reading:
         node.object = dict.fromkeys(map(intern, left))
         aliased = {alias: name for name, f in left.items() if name not in written for alias in f.get("aliases", ())}
         for field in writer["fields"]:
-            name = field["name"] if field["name"] in node.object else aliased.get(field["name"])
+            name: Any = field["name"] if field["name"] in node.object else aliased.get(field["name"])
             if name in left:
                 node.parts.append(Part(self.node(field["type"], left.pop(name)["type"]), name))
             else:

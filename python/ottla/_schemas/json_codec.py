@@ -259,7 +259,7 @@ def _from_connect(type_: Type) -> Callable[[Any, Callable[[], Any]], Any] | None
     element = _from_connect(type_.parts[0]) if type_.kind in ("array", "map") else None
 
     def convert_parts(value: Any, exact: Callable[[], Any]) -> Any:
-        keys = range(len(value)) if type(value) is list else value if type(value) is dict else ()
+        keys: Any = range(len(value)) if type(value) is list else value if type(value) is dict else ()
         for key in keys:
             if (inner := element or fields.get(key)) and value[key] is not None:
                 try:

@@ -124,10 +124,12 @@ class Writing:
         if (node := self._known.get(message.full_name)) is None:
             fields, types = _by_number(message), {f.name: f for f in own.fields} if own else {}
             node = self._known[message.full_name] = self._source.record(message.name, [f.name for f in fields])
+            has_attributes = bool(node.object and self._source.model and self._source.model.is_direct)
             for field in fields:
                 type_ = types[field.name].type if field.name in types else None
                 part = _part(field, self._field(field, type_))
-                if field.is_required or (type_ and not type_.nullable and types[field.name].default is UNSET):
+                may_be_absent = type_ is None or (not has_attributes and types[field.name].default is not UNSET)
+                if field.is_required or not (may_be_absent or (type_ and type_.nullable)):
                     part.default = UNSET
                 node.parts.append(part)
         return node

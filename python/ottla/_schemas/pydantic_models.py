@@ -92,7 +92,8 @@ class PydanticType:
         found = {}
         for node in self._nodes:
             if node.get("type") in ("model", "dataclass") and not node.get("root_model"):
-                own = next((one for one in _nodes(node["schema"]) if one.get("type") in _WITH_FIELDS), {"fields": {}})
+                owners = (one for one in _nodes(node["schema"]) if one.get("type") in _WITH_FIELDS)
+                own: dict[str, Any] = next(owners, {"fields": {}})
                 found[node["cls"]] = {f.get("serialization_alias") or name: name for name, f in _fields(own).items()}
         return found
 

@@ -7,7 +7,7 @@ import json
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import partial
-from typing import Any
+from typing import Any, TypeVar
 
 from ottla._schemas.adapters import adapter_of
 from ottla._schemas.codec import Codec, Write
@@ -16,6 +16,7 @@ from ottla._schemas.lookup import CACHED_MAX, Schemas
 from ottla._schemas.models import Model
 from ottla._schemas.plan import PLAIN, Source
 
+F = TypeVar("F")
 Writer = Callable[[Codec, bytes], Write]
 """Returns the function that writes with a schema, after the prefix with its id."""
 Deserialize = Callable[[bytes], Any]
@@ -60,7 +61,7 @@ class Serializer:
 Functions = tuple[Serializer, Callable[[bytes], Any]]
 
 
-def _kept(cache: dict[Any, Any], key: Any, function: Any) -> Any:
+def _kept(cache: dict[Any, F], key: Any, function: F) -> F:
     if len(cache) >= CACHED_MAX:
         cache.clear()
     cache[key] = function

@@ -234,6 +234,13 @@ def test_serializers_of_a_class_apply_and_instances_are_checked(broker: Embedded
             unusual.serialize(wrong)
 
 
+@pytest.mark.parametrize("serde_of", FORMATS)
+def test_none_does_not_replace_a_value_with_a_default(broker: EmbeddedBroker, serde_of: Any) -> None:
+    kind = make_dataclass("Counted", [("count", int, 1)])
+    with pytest.raises(ValueError, match="'count'"):
+        serde_of(broker.registry_url, kind, subject=f"counted-{serde_of.__name__}").serialize(kind(None))
+
+
 def test_a_schema_id_in_a_header(broker: EmbeddedBroker) -> None:
     topic, serde = broker.create_topic(), serializers.json_schema(broker.registry_url, Deposit)
     payload = serde.serialize(Deposit(amount=5))[5:]

@@ -160,7 +160,7 @@ async def message(site: Site, request: Request) -> Response:
         return Response(record.value or b"", media_type="application/octet-stream", headers=headers)
     decoder = Decoder(site.options.schemas)
     record = await decoder.decode(record)
-    found = {"record": record, "problem": decoder.problem, "schema_id": decoder.schema_id}
+    found: dict[str, Any] = {"record": record, "problem": decoder.problem, "schema_id": decoder.schema_id}
     return site.page(request, "message.html", topic=topic, **found)
 
 
