@@ -14,7 +14,7 @@ import pytest
 
 ROOT = Path(__file__).parents[2]
 PACKAGE = ROOT / "python" / "ottla"
-NATIVE_USERS = {"_common", "_protocol", "broker", "client", "connect", "offline", "streams", "testing"}
+NATIVE_USERS = {"_common", "_protocol", "_schemas", "broker", "client", "connect", "offline", "streams", "testing"}
 """Subpackages that may import `ottla._native`."""
 
 

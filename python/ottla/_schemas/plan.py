@@ -138,7 +138,8 @@ class Source(Struct, frozen=True):
 
     def _coerce(self, convert: Convert, takes_text: bool, value: Any) -> Any:
         if isinstance(value, Enum):
-            if type(value := value._value_) is str and takes_text:
+            value = value._value_
+            if type(value) is str and takes_text:
                 return value
         if self.model is None:
             return convert(value)
