@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import random
 from contextlib import suppress
+from dataclasses import asdict, fields
 from datetime import datetime
 from decimal import Decimal
 from typing import Any
@@ -12,7 +13,7 @@ from typing import Any
 import pytest
 
 from ottla._native import MySqlRows, RowConverter, pgoutput_row
-from ottla.connect.api import SourceRecord
+from ottla.connect.api import SinkRecord, SourceRecord
 from ottla.connect.connectors.changes.envelope import TableId, source_of
 from ottla.connect.connectors.mysql.numbers import decimal_decoder, time_decoder
 from ottla.connect.connectors.postgresql.columns import SOURCE, SqlType, column
@@ -137,3 +138,9 @@ def test_a_number_with_a_schema_is_read_exactly() -> None:
     for _ in range(2):  # the second has the schema of its predecessor
         after = parts.converters.as_read(record, parts.converters).value["after"]
         assert repr(after) == repr(record.value["after"])
+
+
+@pytest.mark.parametrize("kind", [SourceRecord, SinkRecord])
+def test_a_derived_record_has_every_field(kind: Any) -> None:
+    values = {field.name: number for number, field in enumerate(fields(kind))}
+    assert asdict(kind(**values).derive(topic="t")) == values | {"topic": "t"}

@@ -42,6 +42,7 @@ from typing import Any, ClassVar, Generic, Literal, Protocol, Self, TypeVar
 
 from ottla._common.position import Position
 from ottla._common.topic_partition import TopicPartition
+from ottla.connect.copies import copy_sink, copy_source
 from ottla.connect.schema import (
     BOOLEAN,
     BYTES,
@@ -67,7 +68,6 @@ from ottla.connect.schema import (
 from ottla.connect.settings import ConfigError, Secret, Setting
 
 C = TypeVar("C")
-_new = object.__new__
 Json = Mapping[str, Any]
 """A JSON object. Source partitions and offsets are stored in this form."""
 Positions = Mapping[TopicPartition, Position | int]
@@ -134,14 +134,10 @@ class ConnectRecord:
 
     def derive(self, **changes: Any) -> Self:
         """Return a shallow copy of the record with the given fields replaced."""
-        made = self._copy()
+        made: Self = _COPIES.get(type(self), copy)(self)
         for name, value in changes.items():
             setattr(made, name, value)
         return made
-
-    def _copy(self) -> Self:
-        """Copy the record. Subclasses assign each field, which is ten times faster than `copy`."""
-        return copy(self)
 
 
 @dataclass(slots=True, kw_only=True)
@@ -159,16 +155,6 @@ class SourceRecord(ConnectRecord):
 
     source_partition: Json = field(default_factory=dict)
     source_offset: Json | None = None
-
-    def _copy(self) -> Self:
-        if type(self) is not SourceRecord:
-            return copy(self)
-        made = _new(type(self))
-        made.topic, made.partition, made.timestamp_ms = self.topic, self.partition, self.timestamp_ms
-        made.key, made.key_schema, made.headers = self.key, self.key_schema, self.headers
-        made.value, made.value_schema = self.value, self.value_schema
-        made.source_partition, made.source_offset = self.source_partition, self.source_offset
-        return made
 
 
 @dataclass(slots=True, kw_only=True)
@@ -229,21 +215,13 @@ class SinkRecord(ConnectRecord):
     original_partition: int
     consumed: Any = field(default=None, repr=False, compare=False)
 
-    def _copy(self) -> Self:
-        if type(self) is not SinkRecord:
-            return copy(self)
-        made = _new(type(self))
-        made.topic, made.partition, made.timestamp_ms = self.topic, self.partition, self.timestamp_ms
-        made.key, made.key_schema, made.headers = self.key, self.key_schema, self.headers
-        made.value, made.value_schema, made.consumed = self.value, self.value_schema, self.consumed
-        made.offset, made.timestamp_type = self.offset, self.timestamp_type
-        made.original_topic, made.original_partition = self.original_topic, self.original_partition
-        return made
-
     @property
     def origin(self) -> TopicPartition:
         """The partition that the record was read from."""
         return TopicPartition(self.original_topic, self.original_partition)
+
+
+_COPIES: Mapping[type, Callable[[Any], Any]] = {SourceRecord: copy_source, SinkRecord: copy_sink}
 
 
 class TaskContext(Protocol):
