@@ -23,7 +23,7 @@ from ottla._common.private_files import make_private
 from ottla._common.topics import METADATA_PARTITION, TRANSACTION_STATE, is_internal, is_valid_name
 from ottla._native import Quorum, RemoteUpload
 from ottla._objects.probe import probe
-from ottla._objects.store import StoreError
+from ottla._objects.store import ObjectMissing, StoreError
 from ottla.broker.clock import wall_ms
 from ottla.broker.config import BrokerConfig, InvalidConfig, ResourceType
 from ottla.broker.config.bucket import (
@@ -90,6 +90,7 @@ T = TypeVar("T")
 
 PRODUCER_ID_MARGIN: Final = 1 << 30
 """The old cluster may have used ids that the bucket does not know, and its clients may come back."""
+READ_ATTEMPTS: Final = 5
 RECORDS_PER_BATCH: Final = 1000
 _OF_BUCKET: Final = (TIERED, DISKLESS, *TIERING_STATE)
 _NEED_BUCKET: Final = (
@@ -143,7 +144,7 @@ def dry_run(url: str, directory: Path | None = None, *, at_ms: int | None = None
     if directory is not None:
         _check_is_unused(directory)
     bucket, cluster, _ = open_bucket(url)
-    restored = _run(_plan, bucket, at_ms, None).restored
+    restored = _run(_plan_unfenced, bucket, at_ms, None).restored
     restored.cluster_id = cluster.cluster_id if at_ms is None else ""
     return restored
 
@@ -166,14 +167,16 @@ async def _restore(
 ) -> Restored:
     generation = cluster.generation + 1 if at_ms is None else None
     if generation is not None:
-        await _plan(bucket, None, None)  # a bucket that cannot be restored must not cost the old cluster too
+        await _plan_unfenced(bucket, None, None)  # a bucket that cannot be restored must not cost the old cluster too
         await trio.to_thread.run_sync(probe, bucket.store)
         content = layout.seal(replace(cluster, generation=generation, term=""))
         try:
             await bucket.replace(layout.CLUSTER_KEY, content, tag, len)
         except Conflict:
             raise StoreError(f"another restore from {bucket.store.url} is running") from None
-    plan = await _plan(bucket, at_ms, directory, generation)
+    plan = await (
+        _plan(bucket, None, directory, generation) if generation else _plan_unfenced(bucket, at_ms, directory)
+    )
     restored = plan.restored
     restored.cluster_id = dirs.cluster_id
     _write_metadata(_restored_image(plan, dirs, generation), directory, dirs.node_id)
@@ -265,6 +268,22 @@ async def _plan(bucket: Bucket, at_ms: int | None, directory: Path | None, gener
     if directory is not None:
         _write_start_offsets(topics, directory)
     return plan
+
+
+async def _plan_unfenced(bucket: Bucket, at_ms: int | None, directory: Path | None) -> _Plan:
+    """Like `_plan`, but start again if a running cluster has replaced an object meanwhile."""
+    for _ in range(READ_ATTEMPTS - 1):
+        try:
+            return await _plan(bucket, at_ms, directory)
+        except ObjectMissing:
+            if directory is not None:
+                _remove_logs(directory)
+    return await _plan(bucket, at_ms, directory)
+
+
+def _remove_logs(directory: Path) -> None:
+    for copied in list(directory.glob("*/partition.metadata")):
+        shutil.rmtree(copied.parent)
 
 
 def _is_secured(image: MetadataImage, folders: Iterable[Folder]) -> bool:
