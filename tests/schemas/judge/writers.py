@@ -211,10 +211,14 @@ def from_message(shape: Shape, message: Any) -> Any:
 def python_class(shape: Shape) -> Any:
     """Return the annotation that a user would write."""
     scalars = {"boolean": bool, "bytes": bytes, "date": date, "day number": date, "string": str, "time": time}
-    scalars |= {"uuid": UUID, "any decimal": Decimal, "local timestamp": pydantic.NaiveDatetime}
-    scalars |= dict.fromkeys(("int", "long", "unsigned"), int) | dict.fromkeys(("float", "double"), float)
+    scalars |= {"uuid": UUID, "local timestamp": pydantic.NaiveDatetime}
+    scalars |= dict.fromkeys(("int", "long"), int) | dict.fromkeys(("float", "double"), float)
     scalars |= {"timestamp": datetime, "timestamp ms": datetime, "object": dict[str, Any]}
-    kind: Any = scalars.get(shape.kind)
+    bounded = {  # a store writes with the class's own schema, so the class must declare these (docs/schemas.md)
+        "unsigned": Annotated[int, pydantic.Field(ge=0, le=2**64 - 1)],
+        "any decimal": Annotated[Decimal, pydantic.Field(max_digits=100, decimal_places=40)],
+    }
+    kind: Any = bounded.get(shape.kind) or scalars.get(shape.kind)
     parts = [python_class(part) for part in shape.parts]
     if shape.kind == "record":
         fields: Any = {
