@@ -85,7 +85,7 @@ def encode(
     batches: Iterable[Any], schema: Any, *, is_keyed: bool = False, bound_bytes_max: int = _BOUND_BYTES_MAX
 ) -> Encoded:
     """Write record batches as Parquet, with the columns and the field ids of `schema`."""
-    out, group, group_bytes = pa.BufferOutputStream(), [], 0
+    out, group, group_bytes = pa.BufferOutputStream(), list[Any](), 0
     options = {"dictionary_pagesize_limit": 1 << 17, "write_statistics": list(_with_statistics(schema))}
     with pq.ParquetWriter(
         out, schema, compression="zstd", store_schema=False, use_dictionary=not is_keyed, **options

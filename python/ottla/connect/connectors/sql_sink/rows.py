@@ -174,7 +174,7 @@ def _key(config: JdbcConfig, record: SinkRecord, values: dict[str, Cell]) -> dic
                 f"the record's key would overwrite its field {name!r}. Set pk.mode=record_value and pk.fields={name} "
                 "to use that field as the primary key, or name another column for the record's key in pk.fields"
             )
-        values = {name: _cell(record.key, record.key_schema and _column(name, record.key_schema))}
+        values = {name: _cell(record.key, _column(name, record.key_schema) if record.key_schema else None)}
     key = {name: values.get(name, Cell("", None)) for name in config.pk_fields or values or ("id",)}
     if missing := [name for name, cell in key.items() if cell.value is None]:
         raise DataError(
