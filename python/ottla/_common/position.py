@@ -79,4 +79,4 @@ def restores_of(leader_epoch: int) -> int:
 
 def topic_id_text(topic_id: uuid.UUID | None) -> str | None:
     """Return a topic id as Kafka's tools print it. Brokers before Kafka 2.8 have none."""
-    return topic_id and base64.urlsafe_b64encode(topic_id.bytes).decode().rstrip("=")
+    return None if topic_id is None else base64.urlsafe_b64encode(topic_id.bytes).decode().rstrip("=")
