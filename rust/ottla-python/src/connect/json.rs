@@ -134,6 +134,7 @@ impl Node {
 }
 
 #[inline]
+#[allow(clippy::needless_bitwise_bool)] // without branches, the scan is vectorized
 fn write_text(text: &str, out: &mut Vec<u8>) {
     // A fold without an early exit is vectorized.
     if text.bytes().fold(false, |found, byte| {

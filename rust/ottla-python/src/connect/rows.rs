@@ -1,7 +1,7 @@
 //! Splits the rows of MySQL's and PostgreSQL's protocols into values, and converts rows by a plan per table.
 //!
 //! Sources: "Text Resultset Row" and "Rows Event" in MySQL's protocol documentation, the comments of its `decimal.cc` and
-//! `my_time.cc`, and "TupleData" in PostgreSQL's manual.
+//! `my_time.cc`, and `TupleData` in PostgreSQL's manual.
 
 use std::fmt::Write;
 
@@ -222,12 +222,13 @@ impl MySqlRows {
 }
 
 type Shortcut = (Py<PyType>, Vec<Py<PyAny>>);
+type Column = (Py<PyString>, Option<Py<PyAny>>, Option<Shortcut>);
 
 #[pyclass(frozen, module = "ottla._native")]
 pub struct RowConverter {
     /// Has every name, so that a copy never grows.
     blank: Py<PyDict>,
-    columns: Vec<(Py<PyString>, Option<Py<PyAny>>, Option<Shortcut>)>,
+    columns: Vec<Column>,
 }
 
 #[pymethods]
