@@ -17,6 +17,7 @@ from typing import Any, Final, Protocol
 from ottla.connect.api import ConnectError, Position
 
 COMMIT: Final = "commit"
+_HISTORY: Final = Position._fields[1:]
 _UPLOAD_NAME: Final = re.compile(r"[0-9a-f]{32}-[0-9]+")
 
 
@@ -65,7 +66,7 @@ class Commits:
         self._store, self._directory = store, directory
         self._writer = uuid.uuid4().hex
         self._number, last = self._last()
-        self.position = Position(**last["position"]) if last else None
+        self.position = Position(last["next_offset"], **{n: last[n] for n in _HISTORY if n in last}) if last else None
         is_recreated = self.position is not None and not self.position.is_in_topic(topic_id)
         self._has_suffix = is_recreated or not is_first or bool(last.get("has_suffix"))
         self.name_suffix = f"+{topic_id}" if self._has_suffix else ""
@@ -102,12 +103,8 @@ class Commits:
         """
         number = self._number + 1
         moves = {f"{self._writer}-{index}": path for index, path in enumerate(files)}
-        commit = {
-            "writer": self._writer,
-            "position": position._asdict(),
-            "moves": moves,
-            "has_suffix": self._has_suffix,
-        }
+        commit = {"writer": self._writer, "next_offset": position.offset, "moves": moves}
+        commit |= {"has_suffix": self._has_suffix} | dict(zip(_HISTORY, position[1:], strict=True))
         if (number, COMMIT) not in self._entries():
             for name, path in moves.items():
                 self._store.write(self._path(number, name), files[path])
