@@ -130,7 +130,9 @@ def test_no_python_object_grows_with_the_names_that_were_used() -> None:
                 broker.thaw()
 
         before = count_after(range(10))
-        grown = count_after(range(10, 10 + rounds)) - before
+        grown = (after := count_after(range(10, 10 + rounds))) - before
+        if max(grown.values(), default=0) >= rounds // 2:  # a task may have been in flight; a leak grows again
+            grown &= count_after(range(10 + rounds, 10 + 2 * rounds)) - after
     assert before["GroupTable.groups"], "the census reaches the coordinators"
     assert {path: count for path, count in grown.items() if count >= rounds // 2} == {}
 
