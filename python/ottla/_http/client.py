@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import os
 import ssl
+import time
 import zlib
 from collections.abc import AsyncIterator, Iterator
+from functools import lru_cache
 from typing import Any, Final
 from urllib.request import getproxies, proxy_bypass
 
@@ -94,6 +97,12 @@ def async_client(
     return client
 
 
+@lru_cache(1)
+def _default_context(*_source_and_minute: object) -> ssl.SSLContext:
+    """Loading the system's CA certificates takes 50 ms, and a reader may request hundreds of schemas."""
+    return client_context()
+
+
 def request(
     method: str,
     url: str,
@@ -121,6 +130,7 @@ def request(
     if direct and url.startswith("http:"):
         # Plain HTTP never uses the TLS context. An empty context avoids loading the system's CA certificates.
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context = context or _default_context(os.getenv("SSL_CERT_FILE"), os.getenv("SSL_CERT_DIR"), time.monotonic() // 60)
     try:
         proxy = None if direct else _proxy_for(httpx.URL(url))
         with blocking_client(
