@@ -147,6 +147,8 @@ class Case:
         fitting = [
             at for at, c in enumerate(columns) if c.name != "id" and c.shape.kind in needed.get(change, c.shape.kind)
         ]
+        if (self.format, change) == ("PROTOBUF", "remove"):  # the registry rejects the removal of a message type
+            fitting = [at for at in fitting if columns[at].shape.kind not in ("record", "array", "map")]
         if not fitting or (change == "remove" and len(columns) < 3):
             return record
         column = columns[at := chance.choice(fitting)]

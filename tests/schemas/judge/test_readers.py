@@ -219,7 +219,7 @@ def through_sink(setup: Setup, case: Case, name: str, config: dict[str, str], ro
             assert not is_own, headers["__connect.errors.exception.message"].decode()
         return len(rows()) >= len(case.rows)
 
-    wait_until(is_complete, timeout_s=90)
+    wait_until(is_complete, timeout_s=120, pause_s=0.5)
     return [(None, row) for row in rows()]
 
 
