@@ -37,7 +37,10 @@ def connector(name: str, modules: str, settings: str = "") -> Extra:
 
 
 EXTRAS = {
-    "arrow": Extra("client._consumer.arrow", python("import ottla; ottla.scan('t', servers='{servers}').to_arrow()")),
+    "arrow": Extra(
+        "client._consumer.arrow _schemas.arrow _schemas.batches _schemas.stored offline.decoded",
+        python("import ottla; ottla.scan('t', servers='{servers}').to_arrow()"),
+    ),
     "avro": Extra(
         "_schemas.avro_codec",
         python("from ottla.client import serializers; serializers.avro('http://r', '\"int\"')"),
