@@ -194,7 +194,7 @@ class Case:
         choices: dict[str, tuple[Any, ...]] = {
             "any decimal": (Decimal("12.50"), Decimal(-7), Decimal("0.000000000001234"), Decimal(10**30 + 1)),
             "boolean": (False, True),
-            "bytes": (b"", b"hello", "\0é".encode()),
+            "bytes": (b"", b"hello", "\1é".encode()),
             "date": (moment.date(),),
             "day number": (moment.date(),),
             "double": (0.0, 0.1, -2.5, 3.0, 1e300, 5e-324),

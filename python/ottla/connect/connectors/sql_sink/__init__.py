@@ -21,7 +21,7 @@ from ottla.connect.connectors.sql_sink.config import DebeziumJdbcConfig, JdbcCon
 from ottla.connect.connectors.sql_sink.moves import Moves
 from ottla.connect.connectors.sql_sink.rows import Cell, Write, write_of
 from ottla.connect.connectors.sql_sink.target import DuplicateColumn, Target
-from ottla.connect.connectors.sql_sink.widening import ColumnType, bit_text, is_outdated, would_change
+from ottla.connect.connectors.sql_sink.widening import ColumnType, as_text_or_bytes, bit_text, is_outdated, would_change
 
 _POSITION = {"next_offset": "int64", "leader_epoch": "int32", "topic_id": "string", "cluster_id": "string"}
 """The columns of `offsets.table` that hold a `Position`."""
@@ -152,7 +152,12 @@ class SqlSinkTask(SinkTask[JdbcConfig]):
             self._target.execute("ROLLBACK TO SAVEPOINT batch")
             self._target.execute("RELEASE SAVEPOINT batch")
             self._moves.memory, half = memory, len(writes) // 2
-            return self._attempt(writes[:half]) + self._attempt(writes[half:]) if half else [(writes[0][0], error)]
+            if half:
+                return self._attempt(writes[:half]) + self._attempt(writes[half:])
+            record, write = writes[0]
+            cells = (write.key | write.values).items() if "NUL" in str(error) else ()  # the driver names no column
+            names = [name for name, cell in cells if isinstance(cell.value, str) and "\0" in cell.value]
+            return [(record, DataError(f"{error}, which {', '.join(names)} has") if names else error)]
         self._target.execute("RELEASE SAVEPOINT batch")
         return []
 
@@ -163,8 +168,25 @@ class SqlSinkTask(SinkTask[JdbcConfig]):
             if alike[0].move:
                 alike = self._moves.resolved(alike[0], alike[0].move, list(self._columns.get(alike[0].table, ())))
             if alike:
+                self._fit_bytes(alike)
                 sql = target.dialect.statement(alike[0], has_other_keys=alike[0].table in self._with_other_keys)
                 target.execute_many(sql, [write.parameters for write in alike])
+
+    def _fit_bytes(self, writes: Sequence[Write]) -> None:
+        """Convert between bytes and text by the columns' present types, which the query locks until the commit."""
+        table, folded = writes[0].table, self._target.folded
+        if self._target.dialect.is_mysql or table not in self._columns:
+            return
+        kinds = [column.kind for column in self._columns[table].values()]
+        kinds += (cell.kind for write in writes for cells in (write.key, write.values) for cell in cells.values())
+        if "bytes" in kinds:
+            columns = self._target.columns(table) or {}
+            for cells in (cells for write in writes for cells in (write.key, write.values)):
+                for name, cell in cells.items():
+                    try:
+                        cells[name] = as_text_or_bytes(columns.get(folded(name), ColumnType("")), cell)
+                    except UnicodeError:
+                        raise DataError(f"{table}.{name} holds text, and this value is not UTF-8") from None
 
     def _prepare(self, write: Write) -> bool:
         """Create or alter the table for the write. Return False for a deletion from a table that does not exist yet."""
@@ -229,7 +251,8 @@ class SqlSinkTask(SinkTask[JdbcConfig]):
             return
         self._columns[table] = target.columns(table) or {}  # the table may have been altered since it was cached
         if self._columns[table].get(target.folded(name)) == column and may_alter:
-            target.execute(target.dialect.retype(table, name, cell, is_key=name in write.key))
+            was_bytes = column.kind == "bytes"
+            target.execute(target.dialect.retype(table, name, cell, is_key=name in write.key, was_bytes=was_bytes))
             self._columns[table] = target.columns(table) or {}
         if would_change(column := self._columns[table].get(target.folded(name), column), cell):
             raise DataError(

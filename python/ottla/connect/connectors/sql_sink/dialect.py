@@ -52,11 +52,12 @@ class Dialect:
             )
         return f"{self.quote(name)} {kind}"
 
-    def retype(self, table: str, name: str, cell: Cell, *, is_key: bool) -> str:
+    def retype(self, table: str, name: str, cell: Cell, *, is_key: bool, was_bytes: bool = False) -> str:
         """Return the statement that gives a column the type of a cell."""
         if self.is_mysql:
             return f"ALTER TABLE {self.table(table)} MODIFY {self.column(name, cell, is_key=is_key)}"
-        return f"ALTER TABLE {self.table(table)} ALTER {self.quote(name)} TYPE {_TYPES[cell.kind][0]}"
+        using = f" USING convert_from({self.quote(name)}, 'UTF8')" if was_bytes else ""
+        return f"ALTER TABLE {self.table(table)} ALTER {self.quote(name)} TYPE {_TYPES[cell.kind][0]}{using}"
 
     def create(self, write: Write) -> str:
         parts = [self.column(name, cell, is_key=True) for name, cell in write.key.items()]

@@ -118,7 +118,8 @@ def _column(name: str, schema: Schema) -> tuple[str, Convert | None, int]:
             0 if type_.kind == "unsigned" else type_.scale if type_.precision else 30,
         )
     if type_.kind in _KINDS:
-        kind = "timestamp" if schema.name == TIMESTAMP_NAME else _KINDS[type_.kind]  # as in the JDBC sinks
+        # As in the JDBC sinks. Connect's own type also stands for times without a zone, unlike those of the formats.
+        kind = "timestamp" if type_.connect_name == TIMESTAMP_NAME else _KINDS[type_.kind]
         return kind, named(name, partial(_moment, type_)) if type_.kind in TIMES else str, 30
     if schema.type in ("array", "map", "struct"):
         form = json_form(schema, path=name)

@@ -9,10 +9,12 @@ from typing import Final, NamedTuple
 from ottla.connect.connectors.sql_sink.rows import Cell
 
 _POSTGRESQL: Final = {21: "int16", 23: "int32", 20: "int64", 700: "float", 701: "double", 1700: "decimal", 1082: "date",
-                      16: "boolean", 1560: "bits", 1562: "bits"}  # fmt: skip
+                      16: "boolean", 1560: "bits", 1562: "bits", 17: "bytes", 25: "string", 1043: "string"}  # fmt: skip
 _MYSQL: Final = {1: "int8", 2: "int16", 9: "int32", 3: "int32", 8: "int64", 4: "float", 5: "double", 246: "decimal",
                  10: "date", 16: "bits"}  # fmt: skip
 _NUMBERS: Final = ("int8", "int16", "int32", "int64", "float", "double", "decimal")
+
+_WIDER: Final = (("float", "double"), ("date", "timestamp"), ("date", "zoned"), ("bytes", "string"))
 
 
 class ColumnType(NamedTuple):
@@ -57,7 +59,16 @@ def is_outdated(column: ColumnType, cell: Cell) -> bool:
         return cell.value is not None and not (cell.value.isascii() and cell.value.isdigit() and cell.value[0] != "0")
     if column.kind.startswith("int") and cell.kind in ("decimal", "double"):
         return cell.value is not None and abs(cell.value) >= 1 << int(column.kind[3:]) - 1
-    return (column.kind, cell.kind) in (("float", "double"), ("date", "timestamp"), ("date", "zoned"))
+    return (column.kind, cell.kind) in _WIDER
+
+
+def as_text_or_bytes(column: ColumnType, cell: Cell) -> Cell:
+    """Convert between text and bytes as UTF-8, or raise `UnicodeError`. PostgreSQL would read or write escapes."""
+    if (column.kind, cell.kind) == ("string", "bytes") and cell.value is not None:
+        return Cell("string", cell.value.decode())
+    if (column.kind, cell.kind) == ("bytes", "string") and cell.value is not None and cell.has_schema:
+        return Cell("bytes", cell.value.encode())
+    return cell
 
 
 def bit_text(cell: Cell) -> Cell:
