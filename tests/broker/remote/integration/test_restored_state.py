@@ -7,7 +7,7 @@ import shutil
 import stat
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import partial
 from pathlib import Path
 
@@ -31,7 +31,9 @@ from ottla.client import Acl, NewTopic, OffsetAndMetadata, TopicPartition
 from ottla.client.sync import Admin, Consumer, Producer
 from ottla.errors import KafkaError
 from ottla.offline.restore import dry_run, restore
+from ottla.streams import KeyQuery, Materialized, Streams, StreamsBuilder, StreamsError, serdes
 from ottla.testing.broker import BrokerProcess
+from ottla.testing.embedded import EmbeddedBroker
 from tests.kit.buckets import DISKLESS, TIERED, bucket_settings, newest_snapshot, numbered, produce, wait_offloaded
 from tests.kit.commands import Ottla
 from tests.kit.commands import ottla as command  # noqa: F401
@@ -284,3 +286,47 @@ def test_a_copied_directory_issues_no_producer_id_again(tmp_path: Path) -> None:
     original = producer_id(tmp_path / "original")
     assert first == 0
     assert producer_id(tmp_path / "copy") >= original + 1000
+
+
+@pytest.mark.slow
+def test_streams_keeps_no_state_of_the_lost_history(tmp_path: Path) -> None:
+    """One instance runs through the restore. Another starts on its old state after the changelog has grown again."""
+    builder, bucket = StreamsBuilder(), tmp_path / "bucket"
+    lines = builder.stream("orders", key_serde=serdes.STRING, value_serde=serdes.BYTES)
+    lines.group_by_key().count(Materialized(name="counts"))
+
+    def instance(servers: str, directory: str) -> Streams:
+        config = {"application.id": "app", "bootstrap.servers": servers, "state.dir": str(tmp_path / directory)}
+        config |= {"commit.interval.ms": "100", "statestore.cache.max.bytes": "0", "session.timeout.ms": "6000"}
+        return Streams(builder.build(), config | {"heartbeat.interval.ms": "500", "topic.diskless.enable": "true"})
+
+    def add(broker: BrokerProcess | EmbeddedBroker, key: bytes, count: int) -> None:
+        with Producer(broker.bootstrap_servers) as producer, Admin(broker.bootstrap_servers) as admin:
+            end = [producer.send_and_wait("orders", b"", key=key).offset for _ in range(count)][-1] + 1
+            wait_until(lambda: [at.offset for at in admin.offsets.committed("app").values()] == [end], timeout_s=60)
+
+    def counts(streams: Streams) -> list[int]:
+        return [sum(row.value for _, row in streams.query("counts", KeyQuery(key=key))) for key in "ab"]
+
+    settings = bucket_settings(bucket) | FEW_PARTITIONS
+    with doomed(tmp_path, settings | {"group.initial.rebalance.delay.ms": "0"}) as (old, admin):
+        admin.topics.create([NewTopic(name="orders", configs=DISKLESS)])
+        (running := instance(old.bootstrap_servers, "first")).start()
+        add(old, b"a", 3)
+        wait_until(lambda: {"app-counts-changelog", "__consumer_offsets"} <= newest_snapshot(bucket).topic_ids.keys())
+        at_ms = now_ms()
+        add(old, b"a", 2)
+        assert counts(running) == [5, 0]
+    try:
+        restore(settings["ottla.remote.storage.url"], tmp_path / "new", at_ms=at_ms)
+        with ottla.embedded(tmp_path / "new", port=old.port) as new:
+            assert "was restored" in str(wait_until(lambda: running.error, timeout_s=60))
+            running.close()
+            with instance(new.bootstrap_servers, "second"):
+                add(new, b"b", 4)
+            with instance(new.bootstrap_servers, "first") as restarted:
+                restarted.wait()
+                assert counts(restarted) == [3, 4]
+    finally:
+        with suppress(StreamsError):
+            running.close()
