@@ -29,6 +29,7 @@ PYTHONS ?= 3.11 3.12 3.13 3.14
 PROFILE ?= quick
 SOAK_SECONDS ?= 300
 SEEDS ?= 10
+SIMULATION_SEEDS ?= 200
 FUZZ_SECONDS ?= 300
 PYTEST_ARGS ?=
 TEST_WORKERS ?= 4
@@ -85,7 +86,7 @@ test-simulation: $(NATIVE) $(TEST_DEPS)
 	nice -n 19 $(BIN)/python -m tests.simulation.cluster 0 --count $$(( ($(SEEDS) + 4) / 5 )) --operators
 
 simulation: $(NATIVE) $(TEST_DEPS)
-	@$(MAKE) --no-print-directory test-simulation SEEDS=200
+	@$(MAKE) --no-print-directory test-simulation SEEDS=$(SIMULATION_SEEDS)
 	nice -n 19 $(BIN)/python -m pytest -m seeds tests/simulation
 
 # PYTEST_ARGS may select tests of one kind only: pytest then exits with 5 (no tests) for the other.
