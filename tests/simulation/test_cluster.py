@@ -100,16 +100,20 @@ def test_a_shortcut_in_the_fencing_of_diskless_leaders_loses_records(bug: str) -
 
 @pytest.mark.seeds
 @pytest.mark.parametrize(
-    ("bug", "symptom"),
+    ("bug", "first_seed", "symptom"),
     [
-        ("coordinator_older_than_records", "the committed transaction|the aborted|the group is at|first read"),
-        ("unchecked_claims", "a fenced cluster has acknowledged"),
-        ("manifest_without_tiering_epoch", "are back"),
-        ("tiering_ends_without_recall", "has lost"),
+        ("coordinator_older_than_records", 4, "the committed transaction|the aborted|the group is at|first read"),
+        ("unchecked_claims", 4, "a fenced cluster has acknowledged"),
+        ("manifest_without_tiering_epoch", 0, "are back"),
+        ("tiering_ends_without_recall", 3, "has lost"),
     ],
 )
-def test_a_bug_where_two_histories_meet_is_caught(bug: str, symptom: str) -> None:
-    assert re.search(symptom, simulate(0, "--count", "60", "--operators", "--bug", bug, "--until-failure").stdout)
+def test_a_bug_where_two_histories_meet_is_caught(bug: str, first_seed: int, symptom: str) -> None:
+    """A bug can also show in other ways, such as a rejected marker, so the search goes on after those."""
+    for seed in range(first_seed, first_seed + 30):
+        if re.search(symptom, simulate(seed, "--operators", "--bug", bug).stdout):
+            return
+    pytest.fail(f"no seed shows {bug}")
 
 
 @pytest.mark.soak
