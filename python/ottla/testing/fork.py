@@ -6,6 +6,7 @@ directory lock after the parent's broker has stopped.
 
 from __future__ import annotations
 
+import gc
 import os
 import socket
 import stat
@@ -66,6 +67,7 @@ def _release_descriptors() -> None:
     inherited = [owner.holds for owner in _owners if owner.is_inherited]
     if not inherited:
         return
+    gc.freeze()  # the parent's objects may refer to threads that the child lacks, and collecting them can crash it
     nothing = os.open(os.devnull, os.O_RDWR | os.O_CLOEXEC)
     try:
         for descriptor in open_descriptors():

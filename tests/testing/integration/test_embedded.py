@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import multiprocessing
 import os
 import signal
@@ -84,6 +85,8 @@ def test_an_automatically_chosen_port_is_released() -> None:
 
 
 def in_child(broker: EmbeddedBroker, topic: str, results: multiprocessing.SimpleQueue[object]) -> None:
+    assert gc.get_freeze_count() > 10_000, "the child must not collect its parent's objects"
+    gc.collect()
     try:
         broker.clock.advance(seconds=1)
     except ForkedBroker as error:

@@ -9,6 +9,7 @@ from __future__ import annotations
 import _thread
 import asyncio
 import functools
+import gc
 import inspect
 import logging
 import os
@@ -154,6 +155,7 @@ def check_may_wait() -> None:
 def _after_fork() -> None:
     _starting.release()
     if _current:
+        gc.freeze()  # collecting objects that refer to the parent's threads can crash the child
         _inherited.append(_current.pop())
         _inherited[-1]._selector.close()  # the kernel shares an epoll set with the parent
 
