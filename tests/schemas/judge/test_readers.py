@@ -1,4 +1,4 @@
-"""Every reader gives the value that the format's own library resolves, whoever wrote it.
+"""Every reader gives the value that the format's own library resolves, for every writer.
 
 `JUDGE_SEEDS=3,4` draws other cases. `JUDGE_READERS=sql,table` and `JUDGE_FORMATS=AVRO` select some.
 """
