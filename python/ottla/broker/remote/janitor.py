@@ -125,6 +125,12 @@ class Janitor:
                 await self._bucket.put(key, b"")
                 self._marked_key = key
 
+    async def mark_deleted(self, topic_id: uuid.UUID) -> None:
+        """Record a topic's deletion so that every restore sees it, or raise `StoreError` if one may have missed it."""
+        await self.check_owner()
+        await self._bucket.put(layout.tombstone_key(topic_id, layout.generation_of(self._metadata.image.configs)), b"")
+        await self.check_owner()
+
     async def run(self) -> None:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._keep_trying, self._sweep)

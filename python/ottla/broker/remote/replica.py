@@ -10,6 +10,7 @@ from __future__ import annotations
 import math
 import uuid
 from collections.abc import Mapping
+from contextlib import suppress
 from functools import partial
 from typing import Final
 
@@ -442,11 +443,16 @@ class Replica:
         """Leave a diskless partition to its next leader.
 
         A deleted topic's records are uploaded for a restore as of an earlier time, unless its objects could be deleted
-        before that is done.
+        before that is done. Otherwise the write-ahead log keeps them until the bucket knows of the deletion: a restore
+        that does not would bring the topic back without them.
         """
         if (tenure := self.tenure) is not None:
             await tenure.freeze()
             self.tenure = None
             is_needed = self._current_overrides() is not None or self._context.delete_delay_ms > RELEASE_S * 1000
-            is_uploaded = is_needed and await tenure.upload_tail(self._context.upload_slots)
-            tenure.end(needs_log=not is_uploaded and self._current_overrides() is not None)
+            needs_log = not (is_needed and await tenure.upload_tail(self._context.upload_slots))
+            if needs_log and self._current_overrides() is None:
+                with trio.move_on_after(RELEASE_S), suppress(StoreError):
+                    await self._context.janitor.mark_deleted(self.folder.topic_id)
+                    needs_log = False
+            tenure.end(needs_log=needs_log)

@@ -13,8 +13,10 @@ import ottla
 from ottla._native import Partition
 from ottla._objects.directory import DirectoryStore
 from ottla.broker.clock import wall_ms
+from ottla.broker.remote.diskless import Tenure
 from ottla.broker.remote.janitor import Janitor
 from ottla.client import EARLIEST, NewTopic, ResourceType
+from ottla.offline import restore as restoring
 from ottla.offline.restore import restore
 from tests.kit.buckets import (
     DISKLESS,
@@ -40,6 +42,32 @@ def test_a_fenced_cluster_cannot_delete_a_topic_of_the_restored_one(tmp_path: Pa
         restore(url, tmp_path / "first")
         old.admin.topics.delete("orders")
     assert restore(url, tmp_path / "second").topics == ["orders"]
+    assert ottla.scan(f"{url}/orders").to_arrow()["value"].to_pylist() == numbered(3)
+
+
+@pytest.mark.parametrize("delay_ms", ["1000", "600000"])
+def test_a_topic_that_is_deleted_during_a_restore_keeps_its_write_ahead_log(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, delay_ms: str
+) -> None:
+    settings = bucket_settings(tmp_path / "bucket", ottla_remote_delete_delay_ms=delay_ms)
+    url, fence, end, ended = settings["ottla.remote.storage.url"], restoring._fence, Tenure.end, threading.Event()
+
+    def note_end(tenure: Tenure, *, needs_log: bool) -> None:
+        end(tenure, needs_log=needs_log)
+        ended.set()
+
+    async def fence_and_delete(*arguments: Any) -> None:
+        await fence(*arguments)
+        await trio.to_thread.run_sync(old.admin.topics.delete, "orders")
+        assert await trio.to_thread.run_sync(ended.wait, 30)
+        await trio.sleep(0.3)  # for the log's objects to be deleted, if they are
+
+    with ottla.embedded(settings=settings | {"remote.log.manager.task.interval.ms": "3600000"}) as old:
+        produce(old.bootstrap_servers, old.create_topic("orders", configs=DISKLESS), numbered(3))
+        wait_until(lambda: "orders" in newest_snapshot(tmp_path / "bucket").topic_ids)
+        monkeypatch.setattr(Tenure, "end", note_end)
+        monkeypatch.setattr(restoring, "_fence", fence_and_delete)
+        assert restore(url, tmp_path / "new").topics == ["orders"]
     assert ottla.scan(f"{url}/orders").to_arrow()["value"].to_pylist() == numbered(3)
 
 
