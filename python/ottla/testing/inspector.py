@@ -9,6 +9,8 @@ import difflib
 import time
 import uuid
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from ottla._common.topic_partition import TopicPartition
@@ -24,6 +26,7 @@ __all__ = ["Inspector"]
 
 TIMEOUT_S: Final = 5.0
 POLL_INTERVAL_S: Final = 0.005
+ENDING_STATES: Final = ("PrepareCommit", "PrepareAbort")
 
 T = TypeVar("T")
 
@@ -89,7 +92,8 @@ class Inspector:
 
         Args:
             topic: The topic name.
-            read_committed: Skip aborted records and stop at the last stable offset.
+            read_committed: Skip aborted records and stop at the last stable offset. A commit returns before its
+                markers are written, so this first waits for those, for up to five seconds.
 
         Returns:
             The records, ordered by partition and offset.
@@ -103,7 +107,11 @@ class Inspector:
         (view,) = self.admin.topics.describe(topic)
         partitions = [TopicPartition(topic, index) for index in sorted(view.partitions)]
         starts = self.admin.offsets.list_offsets(dict.fromkeys(partitions, EARLIEST))
-        ends = self.admin.offsets.list_offsets(dict.fromkeys(partitions, LATEST), read_committed=read_committed)
+        list_ends = partial(self.admin.offsets.list_offsets, dict.fromkeys(partitions, LATEST))
+        ends = list_ends(read_committed=read_committed)
+        if read_committed and any(ends[at].offset < end.offset for at, end in list_ends().items()):
+            self._wait_for_markers()
+            ends = list_ends(read_committed=True)
         left = [at for at in partitions if starts[at].offset < ends[at].offset]
         found: list[ConsumerRecord] = []
         if not left:
@@ -118,6 +126,12 @@ class Inspector:
                 found += consumer.poll(100)
         within = [record for record in found if record.offset < ends[TopicPartition(topic, record.partition)].offset]
         return sorted(within, key=lambda record: (record.partition, record.offset))
+
+    def _wait_for_markers(self) -> None:
+        deadline_s = time.monotonic() + TIMEOUT_S
+        with suppress(KafkaError):  # a broker may be down, or the user may only read
+            while time.monotonic() < deadline_s and self.admin.transactions.list_transactions(states=ENDING_STATES):
+                time.sleep(POLL_INTERVAL_S)
 
     def assert_records(
         self,

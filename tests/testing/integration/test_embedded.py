@@ -7,6 +7,7 @@ import multiprocessing
 import os
 import signal
 import socket
+import threading
 import time
 from pathlib import Path
 from typing import Any
@@ -14,8 +15,10 @@ from typing import Any
 import anyio
 import anyio.lowlevel
 import pytest
+import trio
 
 import ottla
+from ottla.broker.transactions.runtime import TransactionCoordinator
 from ottla.client.sync import Consumer, Producer
 from ottla.errors import ErrorCode, KafkaError
 from ottla.testing import memory
@@ -210,6 +213,21 @@ def test_advancing_time_expires_transactions() -> None:
                 transaction.__exit__(None, None, None)
         assert caught.value.code in (ErrorCode.INVALID_PRODUCER_EPOCH, ErrorCode.PRODUCER_FENCED)
         broker.assert_records(topic, [], read_committed=True)
+
+
+def test_records_include_a_commit_whose_markers_are_late(monkeypatch: pytest.MonkeyPatch) -> None:
+    begin = TransactionCoordinator._begin_completion
+
+    def begin_late(*arguments: Any) -> None:
+        run_soon = trio.lowlevel.current_trio_token().run_sync_soon
+        threading.Timer(0.3, run_soon, (begin, *arguments)).start()
+
+    monkeypatch.setattr(TransactionCoordinator, "_begin_completion", begin_late)
+    with ottla.embedded() as broker:
+        topic = broker.create_topic()
+        with Producer(broker.bootstrap_servers, transactional_id="writer") as producer, producer.transaction():
+            producer.send(topic, b"committed")
+        assert [record.value for record in broker.records(topic, read_committed=True)] == [b"committed"]
 
 
 def test_advancing_time_triggers_retention() -> None:

@@ -113,6 +113,7 @@ def test_transactions_survive_epochs_that_rose_just_before(tmp_path: Path, confi
 def test_a_decided_commit_is_completed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     settings = rare_uploads(tmp_path / "bucket")
     monkeypatch.setattr(TransactionCoordinator, "_begin_completion", lambda *_: None)
+    monkeypatch.setattr(EmbeddedBroker, "_wait_for_markers", lambda _: None)
     with ottla.embedded(settings=settings) as old:
         old.create_topic("orders", configs=DISKLESS)
         with Producer(old.bootstrap_servers, transactional_id="writer") as producer:
