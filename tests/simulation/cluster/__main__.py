@@ -77,7 +77,7 @@ def _import_all() -> None:
     """Import all modules once for all seeds, including those that the server imports lazily."""
     for name in ("ottla._protocol", "ottla.broker", "tests.simulation.cluster"):
         for module in pkgutil.walk_packages(importlib.import_module(name).__path__, f"{name}."):
-            if not module.name.endswith("__main__"):
+            if not module.name.endswith(("__main__", ".generate")):  # the generator's imports take six seconds
                 importlib.import_module(module.name)
     gc.disable()  # garbage collection would close the descriptors of killed processes at nondeterministic times
 
