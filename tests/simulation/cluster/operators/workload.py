@@ -59,6 +59,8 @@ class Log:
     """Records below this offset were deleted."""
     start_max: float = 0
     """Records from this offset on were not."""
+    restored_end: int = 0
+    """Below this offset, `records` has only what compaction had left on the replica that was read first."""
 
 
 @dataclass
@@ -357,9 +359,8 @@ class Workload:
             self._expect(start_offset >= log.start_min, f"deleted records of {at} are back, from {start_offset} on")
             self._expect(start_offset <= log.start_max, f"{at} has lost its records below {start_offset}")
             known = {offset: record for offset, record in log.records.items() if offset >= start_offset}
-            self._expect(
-                found.items() <= known.items(), f"{at} has {found.items() - known.items()}, which it never had"
-            )
+            unknown = {each for each in found.items() - known.items() if each[0] >= log.restored_end}
+            self._expect(not unknown, f"{at} has {unknown}, which it never had")
             found_now, wanted = (_latest(found), _latest(known)) if name == TABLE else (found, known)
             self._expect(
                 not found_now.items() - wanted.items(), f"deleted keys of {at} are back: {found_now}, {wanted}"
@@ -395,8 +396,8 @@ class Workload:
         self._expect(not is_named or name != ORDERS, "a restore names a diskless topic")
         read = {p.partition_index: await self._read(client, (name, p.partition_index)) for p in described.partitions}
         before, topic = old.topics[name], Topic(described.topic_id if exists else None)
-        for index, (start_offset, _, found) in read.items():
-            topic.logs[index] = Log(found, start_offset, start_offset)
+        for index, (start_offset, end_offset, found) in read.items():
+            topic.logs[index] = Log(found, start_offset, start_offset, end_offset if name == TABLE else 0)
         if exists and name == EVENTS:  # its tiering may be off already, or a request for that may have been lost
             topic.logs[0].start_max = float("inf") if before.logs[0].start_max > 1e9 else topic.logs[0].start_max
         self.topics[name], old._inherited[name] = topic, copy.deepcopy(topic)
