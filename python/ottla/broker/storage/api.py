@@ -132,6 +132,10 @@ class LogApi:
             if trio.current_time() >= deadline_s:
                 return replace(result, low_watermark=NO_LOW_WATERMARK, error_code=ErrorCode.REQUEST_TIMED_OUT)
             await trio.sleep(FOLLOWERS_CHECK_S)
+        try:
+            partition.delete_records(result.low_watermark)  # raises for a former leader, which knows no followers
+        except (KafkaError, OSError) as error:
+            return replace(result, low_watermark=NO_LOW_WATERMARK, error_code=code_of(error))
         return replace(result, low_watermark=low_watermark)
 
     def _delete(self, topic: str, wanted: DeleteRecordsPartition) -> DeleteRecordsPartitionResult:
