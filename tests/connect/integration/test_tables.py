@@ -120,7 +120,7 @@ def test_known_json_is_not_converted_record_by_record(lab: Lab, monkeypatch: pyt
         lab.synced("--upsert")
         patch.delattr("ottla.connect.connectors.iceberg.rows.converted")
         lab.write(row, None, row | {"n": 2}, row, None, keys=[b"b", b"a", b"b", b"\0\0\0\0\0\0\0\1", b"unknown"])
-        assert lab.synced("--upsert") == [row | {"n": 2}, row]
+        assert lab.synced("--upsert") == [row | {"n": 2, "null": None}, row | {"null": None}]
 
 
 def test_a_bad_record_stops_the_sync_or_becomes_a_dead_letter(lab: Lab) -> None:

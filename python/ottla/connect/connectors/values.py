@@ -24,7 +24,7 @@ from ottla.connect.convert.typed import to_type, typed_values
 from ottla.connect.schema import PerSchema
 
 UNKNOWN: Final = Field("_", NULL)
-"""The only field of an object that has had none so far. Like each field of the type `NULL`, it gets no column."""
+"""The only field of an object that has had none so far. It gets no column."""
 TIMES: Final = ("date", "time", "timestamp", "local-timestamp")
 _INFINITE: Final = {number: text for text, number in INFINITE.items()}
 _typed_values: Final = PerSchema(typed_values)

@@ -16,6 +16,7 @@ from ottla._schemas.resolution import counterparts, is_tagged
 from ottla._schemas.types import Field, Type, branch_names
 from ottla._schemas.values import EXPANDED_BYTES_MAX
 from ottla.connect.api import ConnectError, DataError
+from ottla.connect.connectors.values import UNKNOWN
 
 KEY: Final = "_kafka_key"
 KAFKA_COLUMNS: Final = pa.struct(
@@ -53,11 +54,17 @@ _STORED_AS: Final = {
     **dict.fromkeys((pa.time64("ns"), pa.timestamp("ns"), pa.timestamp("ns", "UTC")), pa.int64()),
 }
 """The types that Iceberg's format version 2 lacks."""
+_UNTYPED: Final = {"type": "string", "doc": "Only nulls so far. The first value decides the type."}
+"""No data file has such a column, so a column of the real type can replace it without a rewrite."""
 _DECIMAL: Final = re.compile(r"decimal\((\d+), ?(\d+)\)")
 
 
 def field_with_id(name: str, kind: Any, field_id: int, *, nullable: bool = True) -> Any:
     return pa.field(name, kind, nullable, {FIELD_ID: str(field_id)})
+
+
+def _is_typed(field: dict[str, Any]) -> bool:
+    return field.get("doc") != _UNTYPED["doc"]
 
 
 def arrow_type(kind: Any, name: str = "") -> Any:
@@ -72,7 +79,8 @@ def arrow_type(kind: Any, name: str = "") -> Any:
         if part.get("required") or part.get("element-required") or part.get("value-required"):
             raise ConnectError(f"the table's column {part.get('name', name)!r} is required: make it optional")
     if kind["type"] == "struct":
-        return pa.struct([field_with_id(f["name"], arrow_type(f["type"], f["name"]), f["id"]) for f in kind["fields"]])
+        fields = filter(_is_typed, kind["fields"])
+        return pa.struct([field_with_id(f["name"], arrow_type(f["type"], f["name"]), f["id"]) for f in fields])
     if kind["type"] == "list":
         return pa.list_(field_with_id("element", arrow_type(kind["element"], name), kind["element-id"]))
     key = field_with_id("key", arrow_type(kind["key"], name), kind["key-id"], nullable=False)
@@ -119,7 +127,7 @@ def _fields_of(type_: Type) -> tuple[Field, ...]:
 class Evolution:
     """The Iceberg schema that holds rows of the type `new`, if the table's rows have the type `old`.
 
-    Fields whose type is not known yet are left out, because Iceberg cannot change a type later.
+    A field that has only been null gets an `_UNTYPED` column. Other fields whose type is not known yet are left out.
 
     Attributes:
         schema: The new schema, or None if the table's schema suffices.
@@ -157,13 +165,15 @@ class Evolution:
         return stored | {"fields": list(fields.values())}
 
     def _fields(self, old: list[dict[str, Any]], wanted: Any, top: str | None) -> list[dict[str, Any]]:
-        fields, added = {field["name"]: field for field in old}, False
+        fields, typed = ({field["name"]: field for field in some} for some in (old, filter(_is_typed, old)))
         for field in wanted:
-            before = fields.get(field.name, {"name": field.name, "required": False})
+            before = typed.get(field.name, {"name": field.name, "required": False})
             if found := self._typed(before.get("id"), before.get("type"), field.type, top or field.name):
-                added |= field.name not in fields
                 fields[field.name] = before | {"id": found[0], "type": found[1]}
-        is_sorted = added and top is None  # new columns go before Kafka's
+        for field in wanted if fields else ():  # Parquet has no empty structs
+            if pa.types.is_null(field.type) and field.name not in fields and field.name != UNKNOWN.name:
+                fields[field.name] = {"name": field.name, "required": False, "id": next(self._ids)} | _UNTYPED
+        is_sorted = len(fields) > len(old) and top is None  # new columns go before Kafka's
         return sorted(fields.values(), key=lambda field: is_sorted and field["name"] in KAFKA_NAMES)
 
     def _typed(self, field_id: int | None, old: Any, kind: Any, top: str) -> tuple[int, Any] | None:
