@@ -20,7 +20,7 @@ from ottla.connect.auto_converter import ENVELOPE, AutoConverter
 from ottla.connect.connectors.changes.envelope import NEW_KEY
 from ottla.connect.connectors.iceberg.config import IcebergConfig
 from ottla.connect.connectors.iceberg.layout import Layout
-from ottla.connect.connectors.iceberg.rows import Part, Rows, assembled, is_event
+from ottla.connect.connectors.iceberg.rows import Part, Rows, assembled, is_event, marked
 from ottla.connect.connectors.upserts import Placeholder
 from ottla.connect.connectors.values import inferred_type
 from ottla.connect.convert.json import JsonConverter
@@ -84,7 +84,8 @@ def _parts(values: Any, converter: Any, layout: Layout, *, upsert: bool) -> Iter
             for writer, _, own, _ in by_writer(codec, payloads):
                 batch = decode(codec, payloads if own is None else payloads.take(own), checked(writer))
                 chosen = positions if own is None else own if positions is None else positions.take(own)
-                yield Part(chosen, batch.to_struct_array(), row_type(writer), schema_id)
+                part = Part(chosen, batch.to_struct_array(), row_type(writer), schema_id)
+                yield part if upsert else marked(part)
         else:
             raise _Special
 

@@ -13,10 +13,10 @@ from typing import Any, Final
 import msgspec
 import pyarrow as pa
 import pyarrow.compute as pc
-from msgspec import Struct
+from msgspec import UNSET, Struct
 from msgspec.structs import replace
 
-from ottla._schemas.arrow import arrow_type, resolved, struct_of, type_of_arrow
+from ottla._schemas.arrow import arrow_type, resolved, resolved_fields, struct_of, type_of_arrow
 from ottla._schemas.cells import Budget
 from ottla._schemas.framing import SchemaId
 from ottla._schemas.resolution import BRANCH, counterparts, merged, short_name
@@ -101,6 +101,16 @@ class Layout(Struct, frozen=True):
         pairs = zip(self.row.fields, counterparts(self.row.fields, old.row), strict=True)
         return [new.name for new, before in pairs if before and arrow_type(before.type) != arrow_type(new.type)]
 
+    def new_defaults(self, old: Layout) -> Iterator[tuple[str, Field]]:
+        """Yield the `_type` and the field for each default that a kind has gained, which only its own rows get."""
+        if not any(field.name == BRANCH and field.default is not UNSET for field in self.row.fields):
+            return
+        for name in self.kinds.keys() & old.kinds.keys():
+            fields = self.kinds[name].fields
+            for field, before in zip(fields, counterparts(fields, old.kinds[name]), strict=True):
+                if before is None and field.default not in (UNSET, None):
+                    yield _name_of(self.kinds[name]), field
+
     def upgraded(self, batch: Any, old: Layout, *, has_tombstones: bool = False) -> Iterator[Any]:
         """Convert rows of an earlier layout, buffered or stored. Yield them in parts of bounded size.
 
@@ -116,6 +126,7 @@ class Layout(Struct, frozen=True):
         if old.row is self.row:
             yield batch
             return
+        defaults, types = list(self.new_defaults(old)), {field.name: field.type for field in self.row.fields}
         old = old if has_tombstones else old.part(self.sources(old))
         for part in slices(batch, Footprint(self.columns)):
             values = conformed(part, pa.schema(old.columns))
@@ -123,8 +134,13 @@ class Layout(Struct, frozen=True):
             array = resolved(
                 struct_of(dict(zip(values.schema.names, values.columns, strict=True)), nulls), old.row, self.row
             )
-            kafka = {name: part[name] for name in KAFKA_NAMES if name in part.schema.names}
-            yield pa.record_batch(dict(zip(array.type.names, array.flatten(), strict=True)) | kafka)
+            columns = dict(zip(array.type.names, array.flatten(), strict=True))
+            for label, field in defaults:
+                default = resolved_fields(array, _EMPTY, (field,), Budget())[field.name]
+                default = resolved(default, field.type, types[field.name])
+                is_own = pc.equal(columns[BRANCH].fill_null(""), label)
+                columns[field.name] = pc.if_else(is_own, default, columns[field.name])
+            yield pa.record_batch(columns | {name: part[name] for name in KAFKA_NAMES if name in part.schema.names})
 
     def note(self, stored: Any) -> dict[str, Any]:
         """Return the table property, given the fields of the table."""

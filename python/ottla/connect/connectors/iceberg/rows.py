@@ -4,17 +4,19 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from functools import reduce
 from typing import Any, Final, NamedTuple
 
 import pyarrow as pa
 import pyarrow.compute as pc
+from msgspec.structs import replace
 
-from ottla._schemas.arrow import array_of
+from ottla._schemas.arrow import array_of, struct_of
 from ottla._schemas.batches import gathered
 from ottla._schemas.cells import Budget, row_bytes
 from ottla._schemas.framing import SchemaId, framed, is_framed, split_id
 from ottla._schemas.keys import identity
-from ottla._schemas.types import Type
+from ottla._schemas.types import Field, Type
 from ottla.connect.api import DataError, Schema, SchemaType, SinkRecord
 from ottla.connect.connectors import upserts
 from ottla.connect.connectors.iceberg.columns import KAFKA_COLUMNS, KEY
@@ -26,6 +28,7 @@ from ottla.connect.connectors.values import inferred_type, typed_rows
 TIMESTAMP_MS_MAX: Final = 253_402_300_799_999
 """The end of the year 9999. A later or negative record timestamp becomes null."""
 VERSION_NAMES: Final = (KEY, "_kafka_partition", "_kafka_timestamp")
+IS_EMPTY: Final = Field("_kafka_is_empty", Type("boolean", nullable=True))
 
 
 class Rows(NamedTuple):
@@ -94,6 +97,19 @@ def change_of(record: SinkRecord, config: IcebergConfig) -> Change:
     return Change(record, key, row, schema)
 
 
+def marked(part: Part) -> Part:
+    """Set `IS_EMPTY` in the rows that have only nulls, if any. Unlike tombstones, they get a new field's default."""
+    values, children = part.values, part.values.flatten()
+    if not all(child.null_count for child in children) or not children:
+        return part
+    is_empty = reduce(pc.and_, (child.is_null() for child in children))
+    if not is_empty.true_count:
+        return part
+    columns = dict(zip(values.type.names, children, strict=True)) | {IS_EMPTY.name: pc.if_else(is_empty, True, None)}
+    writer = replace(part.writer, fields=(*part.writer.fields, IS_EMPTY))
+    return part._replace(values=struct_of(columns, values.is_null()), writer=writer)
+
+
 def assembled(parts: Sequence[Part], kafka: Sequence[Any], layout: Layout) -> Rows:
     """Join values and Kafka's columns, in a layout that is `layout` or holds more. A row without a value is null.
 
@@ -114,7 +130,7 @@ def assembled(parts: Sequence[Part], kafka: Sequence[Any], layout: Layout) -> Ro
     return Rows(pa.RecordBatch.from_arrays(arrays, [*columns.names, *KAFKA_COLUMNS.names]), layout)
 
 
-def converted(changes: Sequence[Change], layout: Layout) -> tuple[Rows, Sequence[Change]]:
+def converted(changes: Sequence[Change], layout: Layout, *, upsert: bool) -> tuple[Rows, Sequence[Change]]:
     """Return the rows of changes, and the changes with the table's names for what they omit. May raise `DataError`."""
     by_schema: dict[int, list[int]] = {}
     for at, change in enumerate(changes):
@@ -129,7 +145,7 @@ def converted(changes: Sequence[Change], layout: Layout) -> tuple[Rows, Sequence
         pa.array([list(origin.headers) for origin in origins], KAFKA_COLUMNS[4].type),
     ]
     try:
-        parts = [_part(changes, positions) for positions in by_schema.values()]
+        parts = [_part(changes, positions, upsert) for positions in by_schema.values()]
         rows, named = assembled(parts, kafka, layout), list(changes)
     except ValueError as error:
         raise DataError(str(error)) from None
@@ -141,14 +157,15 @@ def converted(changes: Sequence[Change], layout: Layout) -> tuple[Rows, Sequence
     return rows, named
 
 
-def _part(changes: Sequence[Change], positions: Sequence[int]) -> Part:
+def _part(changes: Sequence[Change], positions: Sequence[int], upsert: bool) -> Part:
     first, values, budget = changes[positions[0]], [changes[at].row for at in positions], Budget()
     writer, rows = (inferred_type(values), values) if first.schema is None else typed_rows(values, first.schema)
     data = first.record.consumed.value
     data = framed(data, first.record.consumed.headers) if first.schema and isinstance(data, bytes) else b""
     budget.spend(len(rows) * row_bytes(writer))
     chosen = None if len(positions) == len(changes) else pa.array(positions, pa.uint64())
-    return Part(chosen, array_of(rows, writer, budget), writer, split_id(data)[0] if is_framed(data) else None)
+    part = Part(chosen, array_of(rows, writer, budget), writer, split_id(data)[0] if is_framed(data) else None)
+    return part if upsert or first.schema is None else marked(part)
 
 
 def with_earlier_values(batch: Any, changes: Sequence[Change], earlier: Any, moved: Mapping[bytes, Any]) -> Any:

@@ -209,7 +209,10 @@ class Table:
 
     def evolution(self, layout: Layout) -> Evolution:
         schema = core.current_schema(self.metadata)
-        return Evolution(schema, self.metadata["last-column-id"], self.layout.row, layout.row)
+        found = Evolution(schema, self.metadata["last-column-id"], self.layout.row, layout.row)
+        if layout.row is not self.layout.row:
+            found.replaced.update(field.name for _, field in layout.new_defaults(self.layout))
+        return found
 
     def check_rewrite(self, layout: Layout) -> None:
         """Read the replaced columns and the lists of structs, if this layout needs a rewrite.

@@ -274,7 +274,7 @@ class IcebergTask(TopicSinkTask[IcebergConfig]):
 
     def _buffer_rows(self, changes: Sequence[Change]) -> None:
         """Buffer all changes, or raise `DataError` and change nothing."""
-        (batch, layout), changes = rows.converted(changes, self._layout)
+        (batch, layout), changes = rows.converted(changes, self._layout, upsert=self.config.upsert)
         self._check_widening(layout)
         if omitting := [change for change in changes if change.omitted]:
             part = layout.part({name for change in omitting for name in change.omitted})
