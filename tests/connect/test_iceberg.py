@@ -429,6 +429,22 @@ def test_a_deletion_outlives_its_commit_for_older_records_of_other_partitions(tm
     assert read(tmp_path) == []
 
 
+def test_a_deletion_outlives_restarts_until_all_partitions_are_read(tmp_path: Path, monkeypatch: Any) -> None:
+    monkeypatch.setattr("ottla.connect.connectors.iceberg.table.DELETION_FILES_MAX", 2)
+    topic = Topic()
+    deletions = [(2, None, key, 1) for key in (b"a", b"b", b"c", b"d")]
+    older = [(1, {"n": 1}, key, 0) for key in (b"a", b"c", b"d")]
+    for step in (steps := [*deletions, (3, {"n": 2}, b"d", 1), *older]):
+        with Writer(topic, DirectoryStore(tmp_path), upsert=True, **TIDY) as writer:
+            writer.timestamp_ms, value, key, partition = step
+            topic.add(value, key, partition=partition)
+            writer.task.is_at_end = step is steps[-1]
+            writer.sync()
+            writer.task.maintain()
+    assert read(tmp_path) == [{"n": 2}]
+    assert not tables.unused_files(tmp_path)
+
+
 @pytest.mark.parametrize("condition", ["n != 7", "n not in (7, 8)", "x != 7.0", "s != 'b'"])
 def test_a_deletion_by_pyiceberg_keeps_the_nulls(topic: Topic, tmp_path: Path, condition: str) -> None:
     """It drops a whole file if the file's statistics seem to match."""
@@ -458,6 +474,42 @@ def test_earlier_rows_get_the_default_of_a_new_field(topic: Topic, tmp_path: Pat
             topic.add(value, schema=schema)
         assert sync(topic, tmp_path) == []
     assert [tuple(row.values()) for row in read(tmp_path)] == [(1, "g"), (None, None), (2, "g"), (3, None), (4, "g")]
+
+
+def test_a_row_of_nulls_gets_the_default_of_a_new_field(topic: Topic, tmp_path: Path) -> None:
+    old = {"n": api.optional(api.INT32)}
+    new = old | {"unit": api.optional(api.STRING, default="g")}
+    for batch in ([({"n": None}, old), (None, old)], [({"n": None}, old), ({"n": 3, "unit": "kg"}, new)]):
+        for value, fields in batch:
+            topic.add(value, schema=struct(fields))
+        assert sync(topic, tmp_path) == []
+    assert [row["unit"] for row in read(tmp_path)] == ["g", None, "g", "kg"]
+
+
+@pytest.mark.parametrize("upsert", [False, True])
+def test_only_the_rows_of_its_kind_get_the_default_of_a_new_field(topic: Topic, tmp_path: Path, upsert: bool) -> None:
+    n, unit = {"n": api.INT32}, {"unit": api.optional(api.STRING, default="g")}
+    tags = {"tags": api.optional(api.map_of(api.STRING, api.INT32), default={"a": 1})}
+    for batch in (
+        [("A", n, {"n": 1})],
+        [("B", n, {"n": 2}), ("C", n | unit, {"n": 3, "unit": None})],
+        [("A", n, {"n": 4}), ("A", n | unit | tags, {"n": 5, "unit": None, "tags": None})],
+    ):
+        for name, fields, value in batch:
+            topic.add(value, b"%d" % value["n"], struct(fields, name=name))
+        assert sync(topic, tmp_path, upsert=upsert) == []
+    found = [(row["unit"], row["tags"]) for row in tables.values(tables.by_pyiceberg(tmp_path))]
+    assert found == [("g", {"a": 1}), (None, None), (None, None), ("g", {"a": 1}), (None, None)]
+
+
+def test_a_field_that_was_only_null_has_a_column_until_its_type_is_known(topic: Topic, tmp_path: Path) -> None:
+    topic.add(first := {"n": None, "in": {"a": 1, "b": None}, "row": None})
+    assert sync(topic, tmp_path) == []
+    assert read(tmp_path) == [first]
+    topic.add(second := {"n": 10, "in": {"a": 2, "b": True}, "row": {"c": "x"}})
+    assert sync(topic, tmp_path) == []
+    assert read(tmp_path) == [first, second]
+    assert len(table_at(tmp_path).snapshots()) == 2  # no file was rewritten
 
 
 def test_a_name_that_moves_to_another_field_leaves_no_file_with_the_old_meaning(topic: Topic, tmp_path: Path) -> None:

@@ -49,11 +49,13 @@ class TopicSinkTask(SinkTask[C]):
 
     Attributes:
         stops_at_error: Whether `put` must ignore the records after one that it reports, because the task will fail.
+        is_at_end: Whether each partition was read to its end, as of the last fetch before a `flush`.
         must_reopen: Set by `flush` if it has discarded records. Reading resumes at the offsets that `open` returns.
         postponed: Set by `put` to the records for which it has no space. It receives them again after a `flush`.
     """
 
     stops_at_error = False
+    is_at_end = True
     must_reopen = False
     postponed: Sequence[SinkRecord] = ()
 
@@ -105,6 +107,8 @@ class TopicSinkRunner:
         self._deleted_ids: set[str] = set()
         """A broker with stale metadata may report these again."""
         self._refresh_due = 0.0
+        self._is_putting = False
+        """Whether the consumer has returned records that the task has not received."""
         task.stops_at_error = not tolerance.tolerates_all
 
     def stop(self) -> None:
@@ -160,6 +164,7 @@ class TopicSinkRunner:
                 raise
             await self._request(partial(self._on_out_of_range, error))
             return 0
+        self._is_putting = bool(records)
         # A check after the poll proves that its records came from the known topic.
         if (records or trio.current_time() >= self._refresh_due) and not await self._request(self._follow_topic):
             return 0
@@ -169,6 +174,7 @@ class TopicSinkRunner:
                 return 0
             if self._worker is not None:
                 await self._worker.on_topics({self._topic})
+        self._is_putting = False
         await self._call(self._task.advance, positions)
         return len(records)
 
@@ -303,6 +309,7 @@ class TopicSinkRunner:
         if not self._partitions:
             return
         self._context.wants_commit = False
+        self._task.is_at_end = not self._is_putting and all(self._consumer.lag(p) == 0 for p in self._partitions)
         await self._call(self._task.flush)
         if self._task.must_reopen:
             self._task.must_reopen, self._partitions = False, []

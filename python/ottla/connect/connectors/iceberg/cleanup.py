@@ -24,7 +24,7 @@ class _Marker(msgspec.Struct, frozen=True):
 
 
 def _garbage(files: Files, metadata: core.Metadata, version: int, check: Callable[[], None]) -> set[str]:
-    used: set[str] = set()
+    used = set(core.deletion_files(metadata))
     for snapshot in metadata.get("snapshots") or ():
         check()
         used.add(files.key_of(snapshot["manifest-list"]))

@@ -20,6 +20,8 @@ KEY_FIELDS: Final = "ottla.key.fields"
 """The property with the fields of an upsert table's keys."""
 LAYOUT: Final = "ottla.layout"
 """The property with the type of the rows."""
+DELETIONS: Final = "ottla.deletions"
+"""The property with the files of deleted keys, for which another partition may still have an older record."""
 RUN_MIN: Final = 10
 """The number of small files that are worth a merge."""
 VERSIONS_KEPT: Final = 10
@@ -76,6 +78,10 @@ def with_positions(offsets: Offsets, topic: str, positions: Mapping[int, Positio
     entry["offsets"] = {str(partition): at.offset for partition, at in merged.items()}
     entry["epochs"] = {str(partition): at.leader_epoch for partition, at in merged.items()}
     return offsets | {topic: entry}
+
+
+def deletion_files(metadata: Metadata) -> list[str]:
+    return list(json.loads(metadata.get("properties", {}).get(DELETIONS, "[]")))
 
 
 def may_delete(metadata: Metadata) -> bool:

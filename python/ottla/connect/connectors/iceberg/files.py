@@ -41,6 +41,13 @@ DELETES_SCHEMA: Final = pa.schema(
         field_with_id("pos", pa.int64(), 2147483545, nullable=False),
     ]
 )
+DELETIONS_SCHEMA: Final = pa.schema(
+    [
+        field_with_id("key", pa.binary(), 1),
+        field_with_id("partition", pa.int32(), 2),
+        field_with_id("us", pa.int64(), 3),
+    ]
+)
 OWN_NAME: Final = re.compile(
     r"/(?P<sequence>[0-9a-f]{8,})-(?P<table>[0-9a-f-]{14})-[0-9a-f]{12}(?:\.avro|-o(?P<order>\d+)\.parquet)$"
 )
@@ -293,6 +300,12 @@ class SnapshotFiles:
             file_size_in_bytes=len(encoded.content),
             **encoded.metrics,
         )
+
+    def deletions(self, keys: Any) -> str:
+        """Store a table of deleted keys, which is no part of the snapshot. Return its key in the store."""
+        url = self._url("metadata", "-o0.parquet")
+        self._put(url, encode(keys.to_batches(), DELETIONS_SCHEMA).content)
+        return self._files.key_of(url)
 
     def manifest(
         self, content: ManifestContent, entries: Sequence[ManifestEntry], schema: Schema, spec_id: int

@@ -11,10 +11,12 @@ import json
 import time
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from itertools import islice
 from typing import Any, Final
 
 import pyarrow as pa
+import pyarrow.parquet as pq
 from msgspec import Struct
 from pyiceberg.manifest import (
     DataFile,
@@ -27,12 +29,14 @@ from pyiceberg.manifest import (
 from pyiceberg.schema import Schema
 from pyroaring import BitMap64
 
+from ottla._objects.store import ObjectMissing
 from ottla.connect.api import ConnectError
 from ottla.connect.connectors.iceberg import core
 from ottla.connect.connectors.iceberg.catalogs import Catalog
 from ottla.connect.connectors.iceberg.columns import Evolution, Footprint, arrow_type
 from ottla.connect.connectors.iceberg.files import (
     DELETES_SCHEMA,
+    DELETIONS_SCHEMA,
     OWN_NAME,
     Encoded,
     Files,
@@ -45,6 +49,8 @@ from ottla.connect.connectors.iceberg.layout import Layout, layout_of
 MANIFEST_ENTRIES_MAX: Final = 400
 DELETES_MAX: Final = 2_000_000
 """The number of rows up to which delete files are merged."""
+DELETION_FILES_MAX: Final = 100
+"""The number of files in `core.DELETIONS` at which they are merged."""
 DELETED_SHARE_MAX: Final = 0.3
 DELETED_ROWS_MIN: Final = 1_000
 """A data file is rewritten if this many of its rows are deleted, and more than `DELETED_SHARE_MAX` of them."""
@@ -236,6 +242,13 @@ class Table:
             if positions := [live.rows.rank(row) - 1 for row in live.rows & serials]:
                 yield from self.files.batches(live.file, schema, rows=positions)
 
+    def deletions(self) -> Iterator[Any]:
+        """Yield the remembered deletions, oldest first, as tables with `DELETIONS_SCHEMA`."""
+        for key in core.deletion_files(self.metadata):
+            with suppress(ObjectMissing):  # another engine has removed it as an orphan
+                content = self.files.store.get(self.files.checked(key)).content
+                yield pq.ParquetFile(pa.BufferReader(content)).read(use_threads=False)
+
     def to_compact(self, target_bytes: int) -> list[Live]:
         """Return the adjacent files of the sink that are most worth a rewrite, if any."""
         own = [live for live in self.data if _order(live.file)]
@@ -257,6 +270,7 @@ class Table:
         deleted: BitMap64 | None = None,
         rewrites: Iterable[Rewrite] = (),
         notes: Mapping[str, Any] | None = None,
+        deletions: Sequence[tuple[bytes, int | None, int | None]] | None = (),
         operation: str,
     ) -> None:
         """Commit one snapshot, if no other writer has committed since `load`.
@@ -268,6 +282,7 @@ class Table:
             deleted: The rows to delete.
             rewrites: Replacements of data files. Each is stored before the next one is requested.
             notes: Table properties to set, as JSON values. `note` returns them.
+            deletions: The keys, partitions and timestamps in µs of deletions to remember. None drops all earlier ones.
             operation: The snapshot's operation, such as `append`.
         """
         out = SnapshotFiles(self.files, self.metadata["table-uuid"], self.metadata["last-sequence-number"] + 1)
@@ -295,6 +310,8 @@ class Table:
         ]
         parent_id = (core.current_snapshot(self.metadata) or {}).get("snapshot-id")
         properties = {core.OFFSETS: json.dumps(offsets, separators=(",", ":"))}
+        kept = self._next_deletions(out, deletions)
+        remembered = {core.DELETIONS: json.dumps(kept)} if kept != core.deletion_files(self.metadata) else {}
         snapshot = {
             "snapshot-id": out.snapshot_id,
             "sequence-number": out.sequence,
@@ -307,7 +324,7 @@ class Table:
             snapshot,
             schema if evolved else None,
             evolution.last_column_id,
-            properties | self._properties | {name: json.dumps(note) for name, note in (notes or {}).items() if note},
+            properties | self._properties | remembered | {k: json.dumps(v) for k, v in (notes or {}).items() if v},
             core.to_expire(self.metadata, self._snapshots_max),
         )
         metadata = self.catalog.commit(self.metadata, commit)
@@ -316,6 +333,15 @@ class Table:
         self._set(metadata)
         self.data, self._deletes, self._manifests = data, deletes, manifests
         self.deleted, self.next_row, self.layout = _union(deletes), next_row, layout
+
+    def _next_deletions(self, out: SnapshotFiles, new: Sequence[tuple[Any, ...]] | None) -> list[str]:
+        keys = [] if new is None else core.deletion_files(self.metadata)
+        if not new:
+            return keys
+        added = pa.table(list(map(list, zip(*new, strict=True))), DELETIONS_SCHEMA)
+        if len(keys) < DELETION_FILES_MAX:
+            return [*keys, out.deletions(added)]
+        return [out.deletions(pa.concat_tables([*self.deletions(), added]))]
 
     def _next_deletes(self, out: SnapshotFiles, data: list[Live], removed: BitMap64, new: BitMap64) -> list[Live]:
         """Write position deletes for the `new` rows, merge small delete files into them, and drop obsolete ones."""

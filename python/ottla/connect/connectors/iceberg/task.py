@@ -10,7 +10,7 @@ from collections import deque
 from collections.abc import Collection, Hashable, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import CancelledError, Executor, Future, ThreadPoolExecutor, wait
 from contextlib import contextmanager, suppress
-from itertools import chain
+from itertools import chain, repeat
 from typing import Any, Final
 
 import pyarrow as pa
@@ -403,6 +403,7 @@ class IcebergTask(TopicSinkTask[IcebergConfig]):
         deleted = BitMap64([old.row for key, old in stored.items() if key in winners and old.row is not None])
         added = sorted((new.row, key, new) for key, new in winners.items() if new.row is not None)
         emptied = [Rewrite(table.data, BitMap64(), None)] if buffer.is_truncated and table.data else []
+        gone = [(key, *new[1:]) for key, new in winners.items() if new.row is None]
         table.commit(
             offsets,
             layout=self._layout,
@@ -410,13 +411,14 @@ class IcebergTask(TopicSinkTask[IcebergConfig]):
             deleted=deleted,
             rewrites=emptied,
             notes={core.KEY_FIELDS: self._key_fields.shape},
+            deletions=() if self._is_replay else None if self.is_at_end or len(self.context.assignment) < 2 else gone,
             operation="append" if not (deleted or emptied) else "overwrite" if added else "delete",
         )
         if buffer.is_truncated:
             self._drop_index()
         elif winners:
             written = ((key, row, *new[1:]) for row, (_, key, new) in enumerate(added, first_row))
-            self._keys().update(chain(written, ((key, *new) for key, new in winners.items() if new.row is None)))
+            self._keys().update(chain(written, ((key, None, *place) for key, *place in gone)))
 
     def _keys(self) -> KeyIndex:
         """Return the key index. It is built from the key columns at first, and after another writer's commit."""
@@ -425,6 +427,9 @@ class IcebergTask(TopicSinkTask[IcebergConfig]):
             self._drop_index()
             index, schema = KeyIndex(), pa.schema([field for field in table.schema if field.name in rows.VERSION_NAMES])
             self._index = -1, index
+            for gone in table.deletions():
+                keys, partitions, times = gone.to_pydict().values()
+                index.update(zip(keys, repeat(None), partitions, times, strict=False))
             for live in table.data:
                 found = chain.from_iterable(map(rows.versions, live_batches(table.files, live, table.deleted, schema)))
                 pairs = zip(live.rows - table.deleted, found, strict=True)
