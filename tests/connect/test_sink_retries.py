@@ -6,6 +6,9 @@ import json
 import smtplib
 from collections.abc import AsyncIterator
 from contextlib import nullcontext
+from dataclasses import replace
+from datetime import date
+from decimal import Decimal
 from unittest.mock import Mock
 
 import httpx
@@ -14,7 +17,7 @@ import trio
 import trio.testing
 
 from ottla._http.client import ResponseTooLarge
-from ottla.connect.api import ConnectError, RetriableError
+from ottla.connect.api import DATE, DECIMAL, INT32, ConnectError, RetriableError, struct
 from ottla.connect.connectors.email import EmailConfig, EmailTask
 from ottla.connect.connectors.http_sink import HttpSinkConfig, HttpSinkTask
 from ottla.connect.connectors.monitoring.otlp import OpenTelemetryConfig, OpenTelemetryTask
@@ -43,6 +46,22 @@ def test_http_resumes_at_the_failed_batch_and_finds_the_rejected_record() -> Non
     task = HttpSinkTask(HttpSinkConfig(url="http://hook/secret", batch_size=2), context := Context("c", 0))
     trio.run(main)
     assert (taken, [record.value for record, _ in context.reported]) == ([0, 1, 3, 4, 5], [2])
+
+
+@pytest.mark.parametrize("batch_size", [1, 2])
+def test_http_writes_dates_as_text(batch_size: int) -> None:
+    sent = []
+
+    async def main() -> None:
+        await task.start()
+        transport = httpx.MockTransport(lambda request: sent.append(request.content) or httpx.Response(200))
+        task._client = httpx.AsyncClient(transport=transport)
+        schema = struct({"due": replace(INT32, name="io.debezium.time.Date"), "paid": DATE, "total": DECIMAL(2)})
+        await task.put(records_of([{"due": 20833, "paid": date(2027, 1, 16), "total": Decimal("12.50")}], schema))
+
+    task = HttpSinkTask(HttpSinkConfig(url="http://hook", batch_size=batch_size), Context("c", 0))
+    trio.run(main)
+    assert [body.strip(b"[]") for body in sent] == [b'{"due":"2027-01-15","paid":"2027-01-16","total":12.50}']
 
 
 def test_email_resumes_at_the_failed_mail_and_keeps_its_rate(monkeypatch: pytest.MonkeyPatch) -> None:
