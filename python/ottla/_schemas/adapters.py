@@ -169,6 +169,9 @@ def _renamed(written: Type, wanted: Type, registered: Numbers) -> dict[str, Fiel
 
     A name has the number that it has in another version of the message. Otherwise a class numbers its fields in order,
     unless it has a field of the message at another number: it is then a selection of the fields, and only names count.
+
+    Raises:
+        Mismatch: The class has fewer fields than the message, so a new name may be a renamed field or another one.
     """
     positions = {field.name: number for number, field in enumerate(wanted.fields, 1)}
     left = {field.number: field for field in written.fields if field.name not in positions}
@@ -177,13 +180,18 @@ def _renamed(written: Type, wanted: Type, registered: Numbers) -> dict[str, Fiel
     if not (left and missing):
         return {}
     numbers, own = dict(registered(written.name)), {field.name: field.number for field in written.fields}
-    if all((numbers | own).get(name, position) == position for name, position in positions.items()):
-        numbers = positions
-    return {
-        field.name: old
-        for field in missing
-        if (old := left.pop(numbers.get(field.name, 0), None)) and _is_compatible(old.type, field.type)
-    }
+    is_in_order = all((numbers | own).get(name, position) == position for name, position in positions.items())
+    found = {}
+    for field in missing:
+        old = left.pop((positions if is_in_order else numbers).get(field.name, 0), None)
+        if old is not None and _is_compatible(old.type, field.type):
+            if field.name not in numbers and len(wanted.fields) < len(written.fields):
+                raise Mismatch(
+                    f"has no field {field.name!r}, and the class {wanted.name} has that at the number of {old.name!r}: "
+                    f"give the class all fields of the message {written.name}, in their order"
+                )
+            found[field.name] = old
+    return found
 
 
 def _is_compatible(written: Type, wanted: Type) -> bool:

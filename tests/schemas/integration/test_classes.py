@@ -171,6 +171,9 @@ def test_protobuf_fields_go_by_number_unless_the_class_selects_some(broker: Embe
     renamed = serde(id=int, total=(int, 0), country=str).deserialize(data)
     assert renamed.model_dump() == {"id": 1, "total": 100, "country": "DE"}
     assert serde(country=str, total=(int, 0)).deserialize(data).model_dump() == {"country": "DE", "total": 0}
+    assert serde(id=int, amount=int).deserialize(data).model_dump() == {"id": 1, "amount": 100}
+    with pytest.raises(ValueError, match=r"no field 'discount'.* at the number of 'amount'"):
+        serde(id=int, discount=(int, 0)).deserialize(data)
 
 
 def test_a_registered_protobuf_name_has_its_number(broker: EmbeddedBroker) -> None:
