@@ -3,17 +3,22 @@
 from __future__ import annotations
 
 import json
+import re
 import subprocess
 from collections.abc import Iterator
 from contextlib import contextmanager
+from datetime import date
+from decimal import Decimal
 from pathlib import Path
 from typing import Any
 
 import httpx
 import pytest
+from pyarrow import parquet
 
 from ottla import embedded
 from ottla.client.sync import Consumer
+from tests.kit import tables
 from tests.kit.connect_worker import OTTLA, alone
 from tests.systems.databases import PostgreSql
 from tests.systems.debezium_cases import session
@@ -35,7 +40,7 @@ class Capture:
     def ottla(self, *words: Any) -> str:
         command = [*OTTLA, *map(str, words), "-b", self.broker.bootstrap_servers]
         done = subprocess.run(command, capture_output=True, text=True, check=False)
-        assert done.stdout, done.stderr
+        assert done.stdout or not done.returncode, done.stderr
         return done.stdout
 
     def values(self, count: int) -> list[bytes]:
@@ -63,6 +68,7 @@ def capturing(server: PostgreSql, home: Path, name: str, converter: str = "", **
         run("CREATE TABLE t (id SERIAL PRIMARY KEY, total NUMERIC(10,2) NOT NULL, stock INT DEFAULT 10)")
         run("INSERT INTO t VALUES (1, 12.50, NULL)")
         own = {"connector.class": name, "key.converter": "JsonConverter", **more}
+        own |= {name: broker.registry_url for name in more if name.endswith("registry.url")}
         if converter:
             own |= {"value.converter": converter, "value.converter.schema.registry.url": broker.registry_url}
         (file := home / "shop.json").write_text(json.dumps({"connectors": {"shop": texts(settings | own)}}))
@@ -84,7 +90,7 @@ def test_preview_and_verify(server: PostgreSql, tmp_path: Path, name: str, row: 
 def add_field(capture: Capture) -> None:
     capture.values(1)
     capture.run("ALTER TABLE t ADD COLUMN rank INT DEFAULT 3 NOT NULL; ALTER TABLE t ALTER COLUMN rank DROP DEFAULT")
-    capture.run("INSERT INTO t VALUES (2, 1, 1, 4); UPDATE t SET stock = NULL WHERE id = 1")
+    capture.run("INSERT INTO t (id, total, stock, rank) VALUES (2, 1, 1, 4); UPDATE t SET stock = NULL WHERE id = 1")
 
 
 @pytest.mark.parametrize("converter", ["AvroConverter", "JsonSchemaConverter", "ProtobufConverter"])
@@ -96,6 +102,34 @@ def test_djangos_add_field(server: PostgreSql, tmp_path: Path, converter: str) -
             add_field(capture)
             capture.values(3)
         assert capture.differences() == []
+
+
+WIDE = "12345678901234567890123456789012345.123456789012345678901234567891"
+
+
+@pytest.mark.parametrize("converter", ["", "JsonConverter"])
+def test_the_pages_converters_keep_decimals_and_nulls(server: PostgreSql, tmp_path: Path, converter: str) -> None:
+    page = (Path(__file__).parents[2] / "docs/connectors/postgresql.md").read_text()
+    taught = dict(re.findall(r"^ +(\w+\.converter\S*): (.+)$", page, re.MULTILINE))
+    with capturing(
+        server, tmp_path, "Postgres", **({"value.converter": converter} if converter else taught)
+    ) as capture:
+        capture.broker.create_topic(TOPIC)
+        capture.run(f"""ALTER TABLE t ADD big NUMERIC(30,4) DEFAULT {WIDE[10:39]},
+            ADD wide NUMERIC(65,30) DEFAULT {WIDE}, ADD free NUMERIC DEFAULT {WIDE},
+            ADD due DATE DEFAULT '2027-01-15', ADD never INT""")
+        with alone(capture.broker.bootstrap_servers, tmp_path, capture.file):
+            add_field(capture)
+            capture.values(3)
+        registry, result = ("--registry", capture.broker.registry_url), tmp_path / "result.parquet"
+        assert '"total":12.50,"stock":null' in capture.ottla("consume", TOPIC, "--from-beginning", "-n", 1, *registry)
+        query = f'select after.* from "{TOPIC}" where _offset = 2'
+        capture.ottla("sql", query, "-o", result, *registry)
+        capture.ottla("tables", "sync", TOPIC, "--location", tmp_path / "t", "--upsert", "--until-end", *registry)
+    expected = {"id": 1, "total": Decimal("12.50"), "stock": None, "big": Decimal(WIDE[10:39] + "0"), "wide": WIDE}
+    expected |= {"free": WIDE, "due": date(2027, 1, 15), "never": None, "rank": 3}
+    assert repr(parquet.read_table(result).to_pylist()) == repr([expected])
+    assert repr(tables.read(tmp_path / "t")[-1]) == repr(expected)
 
 
 def test_a_rejected_schema_stops_the_task_and_names_the_column(server: PostgreSql, tmp_path: Path) -> None:
