@@ -181,7 +181,15 @@ def _protobuf_scalar(kind: str, value: Any) -> Any:
 
 
 def to_message(shape: Shape, value: Any) -> Any:
-    return message_class(shape)(**mapped(shape, value, _protobuf_scalar))
+    made = message_class(shape)
+
+    def scalar(kind: str, part: Any) -> Any:
+        if kind != "object":
+            return _protobuf_scalar(kind, part)
+        struct = made.DESCRIPTOR.file.pool.FindMessageTypeByName("google.protobuf.Struct")
+        return json_format.ParseDict(part, message_factory.GetMessageClass(struct)())  # a list takes no plain dicts
+
+    return made(**mapped(shape, value, scalar))
 
 
 def from_message(shape: Shape, message: Any) -> Any:
