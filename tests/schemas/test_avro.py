@@ -211,7 +211,7 @@ def test_what_cannot_be_resolved_fails_only_in_the_records_that_have_it() -> Non
     assert avro(record("Old", a="int"), record("New", a="int") | {"aliases": ["Old"]}).read(b"\2") == {"a": 1}
 
 
-def test_logical_types_are_written_from_either_form_and_read_on_request() -> None:
+def test_logical_types_are_written_from_either_form() -> None:
     schema = record(
         "R", day=logical("int", "date"), id=logical("string", "uuid"), at=logical("long", "timestamp-millis")
     )
@@ -219,7 +219,7 @@ def test_logical_types_are_written_from_either_form_and_read_on_request() -> Non
     at = datetime(1970, 1, 1, 0, 59, 59, 999_500, timezone(timedelta(hours=1)))
     data = avro(schema).write({"day": date(2027, 1, 15), "id": UUID(int=7), "at": at})
     assert data == avro(schema).write(stored)
-    assert avro(schema, logical={"date"}).read(data) == stored | {"day": date(2027, 1, 15)}
+    assert avro(schema).read(data) == {"day": date(2027, 1, 15), "id": UUID(int=7), "at": in_millis(at)}
 
 
 @pytest.mark.parametrize(

@@ -4,9 +4,8 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Container, Iterable, Mapping
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
-from datetime import UTC, datetime, timedelta
 from functools import cached_property
 from typing import Any, Final
 
@@ -16,9 +15,10 @@ from msgspec import UNSET
 from ottla._schemas.avro_plans import Reading, Writing
 from ottla._schemas.avro_types import AVRO_LOGICAL, is_recursive, type_of_avro
 from ottla._schemas.codec import Codec, Read, Write
+from ottla._schemas.logical import DAY, nanoseconds_of
 from ottla._schemas.plan import PLAIN, Source, reader_of
-from ottla._schemas.types import Field, Type, unscaled
-from ottla._schemas.values import EPOCH, Converter
+from ottla._schemas.types import US, Field, Type, unscaled
+from ottla._schemas.values import Converter
 
 _WRITTEN: Final = {
     type_.kind: {"type": base, "logicalType": name}
@@ -55,22 +55,14 @@ class AvroCodec(Codec):
     Args:
         texts: The schemas that it references, and then its own.
         reader: The text of another schema, to which values are resolved.
-        logical: The logical types that are read as Python's types, such as `date`. None: all.
         branches: Read each value of a union as `(name, value)`, if more than one branch is not null. Otherwise, only a
             record that has the same field names as another one names its branch, as a `Branch`.
     """
 
     format = "AVRO"
 
-    def __init__(
-        self,
-        texts: Mapping[str, str],
-        reader: str | None = None,
-        *,
-        logical: Container[str] | None = None,
-        branches: bool = False,
-    ) -> None:
-        self.texts, self._logical = texts, logical
+    def __init__(self, texts: Mapping[str, str], reader: str | None = None, *, branches: bool = False) -> None:
+        self.texts = texts
         self._schema, self._named = _parse(texts.values())
         self._target = (self._schema, self._named) if reader is None else _parse([reader])
         self.read = self._reader("all" if branches else "alike")
@@ -89,7 +81,7 @@ class AvroCodec(Codec):
 
     def _reader(self, naming: str) -> Read:
         wanted, named = self._target
-        return reader_of("AVRO", Reading(self._named, named, self._logical, naming).node(self._schema, wanted))
+        return reader_of("AVRO", Reading(self._named, named, naming).node(self._schema, wanted))
 
     def writer(self, prefix: bytes = b"", source: Source = PLAIN) -> Write:
         return source.writer("AVRO", Writing(self._named, source).node(self._schema), prefix)
@@ -160,11 +152,8 @@ def _avro_default(value: Any, type_: Type) -> Any:
             return {key: _avro_default(part, type_.parts[0]) for key, part in value.items()}
         case "bytes" | "decimal":
             return (value if type_.kind == "bytes" else unscaled(value, type_.scale)).decode("latin-1")
-        case "date":
-            return (value - EPOCH.date()).days
-        case "time" | "timestamp" | "local-timestamp":
-            moment = datetime.combine(EPOCH.date(), value) if type_.kind == "time" else value
-            return (moment.replace(tzinfo=moment.tzinfo or UTC) - EPOCH) // timedelta(microseconds=1)
+        case "date" | "time" | "timestamp" | "local-timestamp":
+            return nanoseconds_of(value) // (DAY if type_.kind == "date" else US)
         case "uuid":
             return str(value)
         case "union" | "recursion":

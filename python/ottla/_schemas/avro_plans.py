@@ -6,32 +6,23 @@ Source: the Avro specification, "Schema Resolution". Where it leaves a choice, t
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Container, Mapping
+from collections.abc import Mapping
 from functools import partial
 from sys import intern
 from typing import Any, Final
 
 from msgspec import UNSET
 
+from ottla._schemas.avro_types import AVRO_LOGICAL
 from ottla._schemas.logical import nanoseconds_of
 from ottla._schemas.plan import PLAIN, Node, Part, Source, calling
+from ottla._schemas.resolution import short_name
+from ottla._schemas.types import US
 from ottla._schemas.values import Branch, Convert
 
 Named = Mapping[str, Any]
 """The definitions of the named types, as `fastavro.parse_schema` collects them."""
 
-_LOGICAL: Final = {
-    ("int", "date"): ("date", 1),
-    ("int", "time-millis"): ("time", 1000),
-    ("long", "time-micros"): ("time", 1),
-    ("long", "timestamp-millis"): ("timestamp", 1000),
-    ("long", "timestamp-micros"): ("timestamp", 1),
-    ("long", "local-timestamp-millis"): ("local-timestamp", 1000),
-    ("long", "local-timestamp-micros"): ("local-timestamp", 1),
-    ("string", "uuid"): ("uuid", 1),
-    ("bytes", "decimal"): ("decimal", 1),
-    ("fixed", "decimal"): ("decimal", 1),
-}
 _PROMOTIONS: Final = {
     "int": ("long", "double", "float"),
     "long": ("double", "float"),
@@ -61,15 +52,14 @@ def _name(avro: Any) -> str:
     return str(avro["name"] if avro["type"] in _NAMED else avro["type"])
 
 
-def _short(name: str) -> str:
-    return name.rpartition(".")[2]
-
-
-def _scalar(avro: Any, logical: Container[str] | None) -> tuple[str, dict[str, Any]]:
+def _scalar(avro: Any, *, as_stored: bool = False) -> tuple[str, dict[str, Any]]:
     """Return the kind and the attributes of a node."""
-    base, name = avro["type"], str(avro.get("logicalType"))
-    stored = ("bytes" if base == "fixed" else base, 1)
-    kind, unit_us = _LOGICAL.get((base, name), stored) if logical is None or name in logical else stored
+    base, name = avro["type"], "" if as_stored else str(avro.get("logicalType"))
+    kind, unit_us = "bytes" if base == "fixed" else base, 1
+    if logical := AVRO_LOGICAL.get((base, name)):
+        kind, unit_us = logical.kind, 1 if logical.kind in ("date", "uuid") else logical.unit_ns // US
+    elif (kind, name) == ("bytes", "decimal"):
+        kind = name
     size, scale = avro["size"] if base == "fixed" else None, avro.get("scale", 0) if kind == "decimal" else None
     return kind, {"unit_us": unit_us, "size": size, "scale": scale}
 
@@ -97,13 +87,15 @@ class Writing:
                 return source.node(base, parts=[Part(self.node(avro["items" if base == "array" else "values"]))])
             case "union":
                 names = list(map(_name, _branches(avro, self._named)))
-                positions = {_short(name): at for at, name in enumerate(names)} | {n: at for at, n in enumerate(names)}
+                positions = {short_name(name): at for at, name in enumerate(names)} | {
+                    n: at for at, n in enumerate(names)
+                }
                 parts = [Part(self.node(branch)) for branch in avro["branches"]]
                 return Node("union", parts, positions, f"of type {' or '.join(names)}"[:200])
         return self._scalar(avro)
 
     def _scalar(self, avro: Any) -> Node:
-        kind, attributes = _scalar(avro, None)
+        kind, attributes = _scalar(avro)
         label = f"of {avro['size']} bytes" if avro["type"] == "fixed" else ""
         if kind == "decimal":
             label = f"a decimal with at most {attributes['scale']} places"
@@ -158,15 +150,15 @@ class Reading:
     Args:
         written: The named types of the writer's schema.
         wanted: Those of the reader's schema.
-        logical: The logical types to convert, or None for all.
         naming: Which values name their branch of a union. `alike`: a record if another has the same field names.
             `records`: a record if there is another. Both become a `Branch`. `all`: each becomes `(name, value)`.
+        as_stored: Convert no logical types, because the values are skipped.
     """
 
-    def __init__(self, written: Named, wanted: Named, logical: Container[str] | None, naming: str) -> None:
-        self._written, self._wanted, self._logical, self._naming = written, wanted, logical, naming
+    def __init__(self, written: Named, wanted: Named, naming: str, *, as_stored: bool = False) -> None:
+        self._written, self._wanted, self._naming, self._as_stored = written, wanted, naming, as_stored
         self._known: dict[tuple[str, str], Node] = {}
-        self._skipping: Reading | None = self if written is wanted and logical == () else None
+        self._skipping: Reading | None = self if as_stored else None
 
     def node(self, writer: Any, reader: Any) -> Node:
         writer, reader = _defined(writer, self._written), _defined(reader, self._wanted)
@@ -175,11 +167,11 @@ class Reading:
         by_name: dict[str, list[Any]] = {}
         for branch in branches:
             for name in (_name(branch), *(branch.get("aliases", ()) if branch["type"] in _NAMED else ())):
-                by_name.setdefault(_short(name), []).append(branch)
+                by_name.setdefault(short_name(name), []).append(branch)
 
         def resolved(one: Any) -> Node:
             name, base = _name(one), one["type"]
-            same = [b for b in by_name.get(_short(name), ()) if b["type"] == base]
+            same = [b for b in by_name.get(short_name(name), ()) if b["type"] == base]
             same = [b for b in same if base != "fixed" or b["size"] == one["size"]]
             same.sort(key=lambda branch: _name(branch) != name)
             same += [b for wider in _PROMOTIONS.get(base, ()) for b in by_name.get(wider, ()) if b["type"] == wider]
@@ -218,7 +210,7 @@ class Reading:
             return Node(wanted)
         if base in ("int", "long") and wanted in ("float", "double"):
             return calling(float, Node(base))
-        kind, attributes = _scalar(writer, self._logical)
+        kind, attributes = _scalar(writer, as_stored=self._as_stored)
         return Node(kind, **attributes)
 
     def _record(self, node: Node, writer: Any, reader: Any) -> None:
@@ -231,7 +223,7 @@ class Reading:
             if name in left:
                 node.parts.append(Part(self.node(field["type"], left.pop(name)["type"]), name))
             else:
-                self._skipping = self._skipping or Reading(self._written, self._written, (), "alike")
+                self._skipping = self._skipping or Reading(self._written, self._written, "alike", as_stored=True)
                 node.parts.append(Part(self._skipping.node(field["type"], field["type"]), field["name"], "skipped"))
         node.parts += [Part(self._default(field), name) for name, field in left.items()]
 
@@ -243,7 +235,7 @@ class Reading:
             data = PLAIN.writer("AVRO", writing.node(avro), b"")(writing.default(avro, field["default"]))
         except ValueError:
             return Node("fail", label="is missing, and its default in the reader's schema is invalid")
-        own = Reading(self._wanted, self._wanted, self._logical, self._naming)
+        own = Reading(self._wanted, self._wanted, self._naming)
         return Node("default", [Part(own.node(avro, avro))], data=data)
 
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 import base64
 import json
 from collections.abc import Callable, Mapping
-from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from functools import cache, cached_property, partial
 from graphlib import TopologicalSorter
@@ -20,9 +19,10 @@ from ottla._common import fast_json
 from ottla._common.expressions import BACKTRACKS_MAX, check_total_cost
 from ottla._schemas.codec import Codec, Write
 from ottla._schemas.json_types import type_of_json_schema
+from ottla._schemas.logical import nanoseconds_of
 from ottla._schemas.plan import PLAIN, Source
 from ottla._schemas.types import Type, unscaled
-from ottla._schemas.values import EPOCH, Converter, Mismatch, mapped
+from ottla._schemas.values import Converter, Mismatch, mapped
 
 DEPTH_MAX: Final = 100
 SUBSCHEMAS_MAX: Final = 20_000
@@ -280,7 +280,4 @@ def _to_connect(given: Any, type_: Type) -> Any:
     value = Converter(type_)(given)
     if isinstance(value, bytes | Decimal):
         return base64.b64encode(value if isinstance(value, bytes) else unscaled(value, type_.scale)).decode()
-    if type(value) is date:
-        return (value - EPOCH.date()).days
-    moment = datetime.combine(EPOCH.date(), value, EPOCH.tzinfo) if isinstance(value, time) else value
-    return (moment - EPOCH) // timedelta(milliseconds=1)
+    return nanoseconds_of(value) // type_.unit_ns

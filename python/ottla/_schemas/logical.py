@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from datetime import UTC, date, datetime, time, timedelta
-from decimal import Decimal
 from functools import partial
 from typing import Any, Final
 from uuid import UUID
@@ -102,14 +101,13 @@ def reader_of(logical: Logical, scale: int = 0) -> Callable[[Any], Any]:
 
 
 def writer_of(logical: Logical, scale: int = 0) -> Callable[[Any], Any]:
-    """Return the inverse of `reader_of`. A time is rounded down to its unit, and a decimal may raise `ValueError`."""
+    """Return the inverse of `reader_of`, for a time that is stored as a number or a decimal that is stored as bytes.
+
+    A time is rounded down to its unit, and a decimal may raise `ValueError`.
+    """
     if logical.unit_ns:
         return lambda value: nanoseconds_of(value) // logical.unit_ns
-    if logical.base == "record":
-        return _with_scale
-    if logical.kind == "decimal":
-        return lambda value: unscaled(value, scale)
-    return str if logical.kind in ("json", "uuid") else _zulu
+    return lambda value: unscaled(value, scale)
 
 
 def moment_of(kind: Kind, unit_ns: int, number: int) -> Any:
@@ -145,14 +143,3 @@ def nanoseconds_of(value: date | time) -> int:
     if not isinstance(value, datetime):
         return (value - EPOCH.date()).days * DAY
     return (value - (EPOCH if value.tzinfo else _LOCAL_EPOCH)) // _MICROSECOND * US
-
-
-def _with_scale(value: Decimal) -> dict[str, Any]:
-    scale = max(0, -int(value.as_tuple().exponent))
-    return {"scale": scale, "value": unscaled(value, scale)}
-
-
-def _zulu(value: date | time) -> str:
-    kind: Kind = "time" if isinstance(value, time) else "local-timestamp" if isinstance(value, datetime) else "date"
-    text = moment_of(kind, 1, nanoseconds_of(value)).isoformat()
-    return f"{text.rstrip('0') if '.' in text else text}Z"

@@ -6,7 +6,7 @@ import base64
 import reprlib
 from collections.abc import Callable, Mapping
 from contextlib import suppress
-from datetime import UTC, date, datetime, time
+from datetime import date, datetime, time
 from decimal import Decimal
 from functools import partial
 from typing import Any, Final
@@ -18,7 +18,6 @@ from ottla._schemas.logical import DAY, moment_of, nanoseconds_of, parse_moment
 from ottla._schemas.types import Kind, Type, decimal_of
 
 Convert = Callable[[Any], Any]
-EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 EXPANDED_BYTES_MAX: Final = 64 << 20
 """The limit for one value as JSON or as a row. A schema's names, symbols and defaults take no bytes in a record."""
 EXACT_MAX: Final = 2**53

@@ -9,6 +9,7 @@ from typing import Any, Final
 
 from ottla._common.iso_times import parse_datetime
 from ottla._common.position import restores_of
+from ottla._schemas.logical import EPOCH
 from ottla.connect.api import DataError, SinkContext, SinkRecord
 from ottla.connect.connectors.values import as_json
 from ottla.connect.convert.text import text_of
@@ -16,7 +17,6 @@ from ottla.connect.convert.text import text_of
 _PLACEHOLDER: Final = re.compile(r"\{(topic|key|value|partition|offset)(?:\.([^{}]+))?\}")
 _UNIX_MS: Final = re.compile(r"[0-9]{13}")
 """Protobuf's JSON writes a 64-bit number as a string. Other lengths are more likely seconds, or `yyyyMMddHHmmss`."""
-EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 
 
 def field_of(value: Any, path: str) -> Any:

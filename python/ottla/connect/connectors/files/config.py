@@ -11,8 +11,9 @@ from importlib.util import find_spec
 from typing import Annotated, ClassVar, Final
 from zoneinfo import ZoneInfo
 
+from ottla._schemas.logical import EPOCH
 from ottla.connect.api import ConfigError, DataError, Setting, SinkRecord
-from ottla.connect.connectors.templates import EPOCH, filled, time_of
+from ottla.connect.connectors.templates import filled, time_of
 from ottla.connect.transform.java_dates import JavaDateFormat
 
 FORMATS: Final = ("jsonl", "json", "avro", "parquet", "csv", "txt")
