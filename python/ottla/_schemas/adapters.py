@@ -14,11 +14,9 @@ import msgspec
 
 from ottla._schemas.logical import LOGICAL, logical_type, moment_of, reader_of
 from ottla._schemas.models import DURATION, Model
-from ottla._schemas.types import US, Field, Type
+from ottla._schemas.types import NUMBERS, TIMES, US, Field, Type
 from ottla._schemas.values import Branch, Convert, Mismatch
 
-_TIMES: Final = ("date", "time", "timestamp", "local-timestamp")
-_NUMBERS: Final = ("int", "long", "unsigned", "float", "double")
 _TEXTS: Final = ("string", "enum", "uuid", "local-timestamp")
 _CASTS: Final[Mapping[tuple[str, str], Convert]] = {("decimal", "double"): float, ("uuid", "string"): str}
 _PROMOTIONS: Final[Mapping[tuple[str, str], Convert]] = {
@@ -151,13 +149,13 @@ class _Adapters:
             unit_ns = _DURATION_UNITS_NS.get(written.connect_name) or (meant.kind == "time" and meant.unit_ns)
             return (lambda number: timedelta(microseconds=number * unit_ns // US)) if unit_ns else None
         if meant is written or logical is None:
-            if written.kind in _TIMES and written.unit_ns == 1 and wanted.kind in _TIMES:  # read as it is stored
+            if written.kind in TIMES and written.unit_ns == 1 and wanted.kind in TIMES:  # read as it is stored
                 return partial(moment_of, written.kind, 1)
             promotions = {} if self._format == "JSON" else _PROMOTIONS
             return promotions.get(pair := (written.kind, wanted.kind)) or _CASTS.get(pair)
         if meant.kind == "json":
             return None if wanted.kind == "string" or self._model.parses_json else msgspec.json.decode
-        if meant.kind in _TIMES and wanted.kind in _TIMES:
+        if meant.kind in TIMES and wanted.kind in TIMES:
             return reader_of(logical)
         if meant.kind == "decimal" and wanted.kind in ("decimal", "double", "long"):
             return _then(reader_of(logical, meant.scale), _CASTS.get((meant.kind, wanted.kind)))
@@ -200,6 +198,6 @@ def _is_compatible(written: Type, wanted: Type) -> bool:
 
 def _family(type_: Type) -> str:
     """Return what the types have in common between which a Protobuf field may change."""
-    if type_.kind in _NUMBERS:
+    if type_.kind in NUMBERS:
         return "float" if type_.kind in ("float", "double") else "integer"
     return "text" if type_.kind in (*_TEXTS, "bytes") else "record" if type_.kind == "recursion" else type_.kind

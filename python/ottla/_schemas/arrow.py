@@ -11,10 +11,10 @@ import pyarrow.compute as pc
 from msgspec import UNSET
 from msgspec.structs import replace
 
-from ottla._schemas.cells import TIMES, Budget, Cells, column_unit_ns, is_json_text, is_text_decimal, row_bytes
+from ottla._schemas.cells import Budget, Cells, column_unit_ns, is_json_text, is_text_decimal, row_bytes
 from ottla._schemas.logical import logical_type
 from ottla._schemas.resolution import branch_for, branches_of, counterparts, is_tagged
-from ottla._schemas.types import US, Field, Kind, Type, branch_names
+from ottla._schemas.types import NUMBERS, TIMES, US, Field, Kind, Type, branch_names
 from ottla._schemas.values import EXPANDED_BYTES_MAX, Mismatch
 
 _PLAIN: Final[Mapping[Kind, Any]] = {
@@ -35,7 +35,6 @@ _OF_ARROW: Final[Mapping[str, Kind]] = {
     "floating": "double",
     "integer": "long",
 }
-_NUMBERS: Final = {"int", "long", "unsigned", "float", "double"}
 
 
 def arrow_type(type_: Type) -> Any:
@@ -222,7 +221,7 @@ def _scalars(array: Any, writer: Type, reader: Type) -> Any:
             return array.cast(target)
         if writer.kind == "bytes" and target == pa.string() and reader.kind != "decimal":
             return array.cast(target)
-        if kinds <= _NUMBERS or (kinds <= _NUMBERS | {"boolean"} and writer.wire and reader.wire):
+        if kinds <= NUMBERS or (kinds <= NUMBERS | {"boolean"} and writer.wire and reader.wire):
             is_promotion = reader.wire in ("float", "double") and writer.wire in ("int", "long")  # Avro rounds
             return array.cast(target, safe=not is_promotion)
         if kinds <= {"timestamp", "local-timestamp"} or kinds == {"time"}:
@@ -237,7 +236,7 @@ def _symbols(array: Any, writer: Type, reader: Type) -> Any:
     numbers = dict(zip(writer.symbols, writer.numbers, strict=False))
     distinct = pc.unique(array).drop_null()
     new: list[Any]
-    if (writer.numbers or writer.kind in _NUMBERS) and (reader.numbers or reader.kind in _NUMBERS):
+    if (writer.numbers or writer.kind in NUMBERS) and (reader.numbers or reader.kind in NUMBERS):
         new = [int(numbers.get(one, one)) for one in distinct.to_pylist()]
         if reader.numbers:
             symbols = dict(zip(reader.numbers[::-1], reader.symbols[::-1], strict=True))  # the first of its aliases

@@ -13,21 +13,20 @@ from msgspec import UNSET
 
 from ottla._schemas.logical import DAY, INFINITE, logical_type, nanoseconds_of, parse_moment
 from ottla._schemas.resolution import is_tagged
-from ottla._schemas.types import US, Field, Type, branch_names, decimal_of
+from ottla._schemas.types import TIMES, US, Field, Type, branch_names, decimal_of
 from ottla._schemas.values import (
     EXACT_MAX,
     EXPANDED_BYTES_MAX,
     Convert,
     Converter,
     Mismatch,
-    is_json_column,
+    key_text,
     of_class,
     to_decimal,
     to_json,
     to_text,
 )
 
-TIMES: Final = ("date", "time", "timestamp", "local-timestamp")
 _CLASSES: Final[Mapping[type, tuple[str, ...]]] = {
     bytes: ("bytes",),
     date: ("date",),
@@ -48,7 +47,8 @@ def is_text_decimal(type_: Type) -> bool:
 
 def is_json_text(type_: Type) -> bool:
     """Return whether the column of a type holds JSON text."""
-    return type_.kind != "decimal" and not is_tagged(type_) and is_json_column(type_)
+    is_untyped = type_.kind in ("any", "union", "recursion") and not is_tagged(type_)
+    return is_untyped or (type_.kind == "record" and not type_.fields)
 
 
 def column_unit_ns(type_: Type) -> int:
@@ -116,7 +116,7 @@ class Cells(Converter):
         return text
 
     def _collection(self, type_: Type) -> Convert:
-        element, key = self._build(type_.parts[0]), self._build(type_.key) if type_.key else _key_text
+        element, key = self._build(type_.parts[0]), self._build(type_.key) if type_.key else key_text
         element_bytes, is_map = row_bytes(type_.parts[0]), type_.kind == "map"
 
         def convert(value: Any) -> Any:
@@ -173,10 +173,6 @@ def _missing(field: Field, value: Mapping[str, Any]) -> Any:
         if alias in value:
             return value[alias]
     return None if field.default is UNSET else field.default
-
-
-def _key_text(key: Any) -> str:
-    return key if type(key) is str else to_text(key).decode().strip('"')
 
 
 def _text(value: Any) -> str:

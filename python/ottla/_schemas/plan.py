@@ -13,13 +13,12 @@ from sys import intern
 from typing import TYPE_CHECKING, Any, Final, Literal
 from uuid import UUID
 
-import msgspec
 from msgspec import UNSET, Struct, field
 from msgspec.structs import replace
 
 from ottla._native import PlanReader, PlanWriter
 from ottla._schemas.types import Kind, Type
-from ottla._schemas.values import Convert, Converter
+from ottla._schemas.values import Convert, Converter, key_text
 
 if TYPE_CHECKING:
     from ottla._schemas.models import Model
@@ -171,12 +170,6 @@ def _dict(value: Any) -> dict[Any, Any]:
     if not isinstance(value, Mapping):
         raise TypeError
     return dict(value)
-
-
-def key_text(key: Any) -> str:
-    """Return the key of a map as JSON has it."""
-    plain = key if type(key) is str else msgspec.to_builtins(key)
-    return plain if isinstance(plain, str) else msgspec.json.encode(plain).decode()
 
 
 def _with_text_keys(value: Any) -> dict[str, Any]:

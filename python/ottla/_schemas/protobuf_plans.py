@@ -11,10 +11,10 @@ import msgspec
 from google.protobuf import descriptor_pb2
 from msgspec import UNSET
 
-from ottla._schemas.plan import Node, Part, Source, calling, key_text
+from ottla._schemas.plan import Node, Part, Source, calling
 from ottla._schemas.protobuf_types import JSON_MESSAGES, MESSAGES, WRAPPERS, is_map
 from ottla._schemas.types import Type
-from ottla._schemas.values import Convert, Converter
+from ottla._schemas.values import Convert, Converter, key_text
 
 _FIELD: Final = descriptor_pb2.FieldDescriptorProto
 _SCALARS: Final[Mapping[int, tuple[str, Any]]] = {

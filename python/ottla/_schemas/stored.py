@@ -19,9 +19,9 @@ import pyarrow.json
 from msgspec import UNSET
 
 from ottla._schemas.arrow import array_of, arrow_type, struct_of, with_elements
-from ottla._schemas.cells import TIMES, column_unit_ns, is_json_text, is_text_decimal
+from ottla._schemas.cells import column_unit_ns, is_json_text, is_text_decimal
 from ottla._schemas.logical import LOGICAL, logical_type
-from ottla._schemas.types import Field, Type, branch_names
+from ottla._schemas.types import TIMES, Field, Type, branch_names
 from ottla._schemas.values import EXACT_MAX
 
 _END: Final = b"\xd5\xb3\x9a\xe7\xc1\x8d\xf2\x6b"

@@ -17,6 +17,8 @@ Kind = Literal[
     "any", "array", "boolean", "bytes", "date", "decimal", "double", "enum", "float", "int", "json", "local-timestamp",
     "long", "map", "null", "record", "recursion", "string", "time", "timestamp", "union", "unsigned", "uuid",
 ]  # fmt: skip
+TIMES: Final = ("date", "time", "timestamp", "local-timestamp")
+NUMBERS: Final = frozenset(("int", "long", "unsigned", "float", "double"))
 US: Final = 1000
 MS: Final = 1000 * US
 """Units of time, in nanoseconds."""

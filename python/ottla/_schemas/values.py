@@ -83,12 +83,14 @@ def _with_text_keys(value: Any) -> Any:
     if type(value) is Branch:
         return {value.name: _with_text_keys(dict(value))}
     if isinstance(value, dict):
-        return {_key_text(key): _with_text_keys(part) for key, part in value.items()}
+        return {key_text(key): _with_text_keys(part) for key, part in value.items()}
     return list(map(_with_text_keys, value)) if isinstance(value, list) else value
 
 
-def _key_text(key: Any) -> str:
-    return key if isinstance(key, str) else _encode(key).decode()
+def key_text(key: Any) -> str:
+    """Return the key of a map as JSON has it."""
+    plain = key if type(key) is str else msgspec.to_builtins(key)
+    return plain if isinstance(plain, str) else _encode(plain).decode()
 
 
 def to_text(value: Any) -> bytes:
@@ -104,6 +106,15 @@ def from_text(text: bytes, type_: Type) -> Any:
         return _decode_exactly(text)
     except (msgspec.DecodeError, RecursionError) as error:
         raise ValueError(f"the text is not JSON: {error}") from None
+
+
+def same(value: Any) -> Any:
+    return value
+
+
+def nullable(convert: Convert | None) -> Convert:
+    """Return a conversion that lets null pass. It is `same` if there is nothing to convert."""
+    return same if convert is None else lambda value: None if value is None else convert(value)
 
 
 class Converter:
@@ -155,7 +166,7 @@ class Converter:
                 return lambda value: list(map(element, of_class(value, list | tuple)))
             case "map":
                 entry = self._build(type_.parts[0])
-                return lambda value: {_key_text(key): entry(part) for key, part in of_class(value, Mapping).items()}
+                return lambda value: {key_text(key): entry(part) for key, part in of_class(value, Mapping).items()}
             case "union":
                 return self._union(type_)
         return _scalar(type_)
@@ -206,13 +217,6 @@ def mapped(value: Any, type_: Type, convert: Any) -> Any:
     return value
 
 
-def is_json_column(type_: Type) -> bool:
-    """Return whether a column holds values of this type as JSON text."""
-    if type_.kind == "decimal":
-        return not 0 <= type_.scale <= 38
-    return type_.kind in ("any", "union", "recursion") or (type_.kind == "record" and not type_.fields)
-
-
 def width_of(type_: Type) -> int:
     """Return the number of types in a type, itself included."""
     return 1 + sum(map(width_of, (*type_.parts, *(field.type for field in type_.fields))))
@@ -259,7 +263,7 @@ def _scalar(type_: Type) -> Convert:
             return lambda value: value if isinstance(value, UUID) else UUID(of_class(value, str))
         case "date" | "time" | "timestamp" | "local-timestamp":
             return partial(_moment, type_.kind, DAY if type_.kind == "date" else type_.unit_ns)
-    return lambda value: value
+    return same
 
 
 def _whole(value: Any, bounds: range) -> int:

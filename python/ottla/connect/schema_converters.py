@@ -20,11 +20,11 @@ from ottla._schemas.framing import SchemaId, split_id, with_id
 from ottla._schemas.lookup import CACHED_MAX, codec_of
 from ottla._schemas.subjects import subject_for
 from ottla._schemas.types import ANY
-from ottla._schemas.values import from_text
+from ottla._schemas.values import from_text, same
 from ottla.connect.api import DataError, Secret, Setting
 from ottla.connect.convert.json_values import Style
 from ottla.connect.convert.json_writer import writer
-from ottla.connect.convert.names import same, with_allowed_names
+from ottla.connect.convert.names import with_allowed_names
 from ottla.connect.convert.typed import connect_form, differences
 from ottla.connect.paths import local_path
 from ottla.connect.pipeline import ServiceError

@@ -16,8 +16,8 @@ from msgspec.structs import replace
 from ottla._schemas.inference import inferred
 from ottla._schemas.logical import DAY, INFINITE, logical_type, moment_of
 from ottla._schemas.resolution import has_columns, is_tagged, row_type
-from ottla._schemas.types import MS, NULL, US, Field, Type, decimal_of
-from ottla._schemas.values import Convert, Mismatch
+from ottla._schemas.types import MS, NULL, TIMES, US, Field, Type, decimal_of
+from ottla._schemas.values import Convert, Mismatch, nullable, same
 from ottla.connect.api import DataError, Schema, SchemaType
 from ottla.connect.connectors.changes.types import clock_text
 from ottla.connect.convert.typed import to_type, typed_values
@@ -25,7 +25,6 @@ from ottla.connect.schema import PerSchema
 
 UNKNOWN: Final = Field("_", NULL)
 """The only field of an object that has had none so far. It gets no column."""
-TIMES: Final = ("date", "time", "timestamp", "local-timestamp")
 _INFINITE: Final = {number: text for text, number in INFINITE.items()}
 _typed_values: Final = PerSchema(typed_values)
 
@@ -115,13 +114,13 @@ def json_form(schema: Schema | None, number: Callable[[Decimal], Any] | None = N
         if is_tagged(type_):
             return lambda row: {name: part for name, part in record(row).items() if part is not None}
         return record if parts else None
-    element, key = (_nullable(json_form(part, number, path)) for part in (schema.element, schema.key))
+    element, key = (nullable(json_form(part, number, path)) for part in (schema.element, schema.key))
     if schema.type is SchemaType.MAP:
         return lambda entries: {str(key(name)): element(part) for name, part in entries.items()}
-    return None if element is _same else lambda values: list(map(element, values))
+    return None if element is same else lambda values: list(map(element, values))
 
 
-_json_forms: Final = PerSchema(lambda schema: _nullable(json_form(schema)))
+_json_forms: Final = PerSchema(lambda schema: nullable(json_form(schema)))
 
 
 def as_json(value: Any, schema: Schema | None) -> Any:
@@ -139,11 +138,3 @@ def named(path: str, convert: Convert) -> Convert:
             raise DataError(f"the field {path.lstrip('.') or 'value'!r} cannot be written: {error}") from None
 
     return checked
-
-
-def _same(value: Any) -> Any:
-    return value
-
-
-def _nullable(convert: Convert | None) -> Convert:
-    return _same if convert is None else lambda value: None if value is None else convert(value)

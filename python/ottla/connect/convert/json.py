@@ -7,9 +7,10 @@ from collections.abc import Callable
 from dataclasses import dataclass, replace
 from typing import Annotated, Any, Final
 
+from ottla._schemas.values import Convert
 from ottla.connect.api import DataError, Setting
 from ottla.connect.convert.json_schemas import from_json, to_json
-from ottla.connect.convert.json_values import Convert, Number, Style, decoder, read_json, write_json
+from ottla.connect.convert.json_values import Number, Style, decoder, read_json, write_json
 from ottla.connect.convert.json_writer import writer
 from ottla.connect.schema import DECIMAL_NAME, PerSchema, Schema
 from ottla.connect.settings import ConfigType

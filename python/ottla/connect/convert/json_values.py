@@ -8,7 +8,7 @@ import json
 import math
 import re
 import secrets
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from contextlib import suppress
 from datetime import date, datetime
 from datetime import time as time_of_day
@@ -17,11 +17,11 @@ from typing import Any, Final, Literal, NamedTuple
 
 from ottla._schemas.logical import LOGICAL, nanoseconds_of, reader_of
 from ottla._schemas.types import MS
+from ottla._schemas.values import Convert, same
 from ottla.connect.api import DataError
 from ottla.connect.convert.logical import days_of, plain_form, scale_of
 from ottla.connect.schema import DECIMAL_NAME, PRECISION, Schema, SchemaType
 
-Convert = Callable[[Any], Any]
 DEPTH_MAX: Final = 200
 _BITS: Final = {SchemaType.INT8: 7, SchemaType.INT16: 15, SchemaType.INT32: 31, SchemaType.INT64: 63}
 _PYTHON: Final[Mapping[SchemaType, type | tuple[type, ...]]] = {
@@ -99,18 +99,13 @@ def checker(schema: Schema, name: str = "") -> Convert:
     return check
 
 
-def _identity(value: Any) -> Any:
-    """Pass through a value without a schema, such as an element of a mixed-type list."""
-    return value
-
-
 def encoder(schema: Schema | None, style: Style = Style(), name: str = "") -> Convert:  # noqa: B008  immutable
     """Return a function that prepares a value for `write_json`, or raises DataError if it does not match the schema.
 
     `name` is the field's name, for error messages.
     """
     if schema is None:
-        return _identity
+        return same
     inner = _encoder(schema, style, name)
     default = None if style.keeps_null or schema.default is None else inner(schema.default)
 
@@ -191,7 +186,7 @@ _WRAPPED_NUMBER: Final = re.compile(f'"{_MARK}([^"]+)"')
 def decoder(schema: Schema | None, name: str = "", *, keep_null: bool = False) -> Convert:
     """Return a function that converts parsed JSON to a value of the schema, or raises DataError on a mismatch."""
     if schema is None:
-        return _identity
+        return same
     inner = _decoder(schema, name, keep_null)
     default = None if keep_null else schema.default
 

@@ -3,25 +3,19 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable
 from dataclasses import replace
 from typing import Any
 
+from ottla._schemas.values import Convert, same
 from ottla.connect.api import DataError
 from ottla.connect.schema import Field, Schema, SchemaType
-
-Rename = Callable[[Any], Any]
 
 
 def _allowed(name: str) -> str:
     return re.sub(r"[^A-Za-z0-9_]|^(?=\d|$)", "_", name)
 
 
-def same(value: Any) -> Any:
-    return value
-
-
-def with_allowed_names(schema: Schema) -> tuple[Schema, Rename]:
+def with_allowed_names(schema: Schema) -> tuple[Schema, Convert]:
     """Return the schema with valid names, and a function that renames the fields of its values.
 
     Invalid characters become `_`, and a leading digit gets `_` as a prefix.

@@ -20,7 +20,7 @@ from ottla._schemas import types
 from ottla._schemas.logical import LOGICAL, logical_type, reader_of, writer_of
 from ottla._schemas.resolution import BRANCH, has_columns, is_tagged, row_type
 from ottla._schemas.types import ANY, MS, US, Kind, Type, annotated, branch_names
-from ottla._schemas.values import Convert, Converter, to_json
+from ottla._schemas.values import Convert, Converter, nullable, to_json
 from ottla.connect.schema import (
     DATE,
     DECIMAL,
@@ -128,16 +128,12 @@ def connect_form(type_: Type, *, is_json: bool) -> tuple[Schema | None, Convert 
         return None, None
     if type_.kind != "union" or not has_columns(type_):
         schema, convert = _form(type_, is_json)
-        return schema, convert and _nullable(convert)
+        return schema, convert and nullable(convert)
     (schema, convert), names = _form(row_type(type_), is_json), _branches(type_)
-    blank, finish = dict.fromkeys(schema.field_schemas), _nullable(convert)
+    blank, finish = dict.fromkeys(schema.field_schemas), nullable(convert)
     if not is_tagged(type_):
         return schema, finish
-    return schema, _nullable(lambda value: finish(blank | {BRANCH: names[value[0]]} | value[1]))
-
-
-def _nullable(convert: Convert | None) -> Convert:
-    return lambda value: value if value is None or convert is None else convert(value)
+    return schema, nullable(lambda value: finish(blank | {BRANCH: names[value[0]]} | value[1]))
 
 
 def _branches(union: Type) -> dict[str, str]:
@@ -174,7 +170,7 @@ def _bare_form(type_: Type, is_json: bool) -> Form:
         return replace(STRING, name=_NAMES["json"]), lambda value: to_json(_untagged(value)).decode()
     if kind in ("array", "map"):
         schema, convert = _form(type_.parts[0], is_json)
-        key, element = None if kind == "array" else _form(type_.key or Type("string"), False)[0], _nullable(convert)
+        key, element = None if kind == "array" else _form(type_.key or Type("string"), False)[0], nullable(convert)
         made = Schema(_SCHEMA_TYPES[kind], key=key, element=schema)
         if kind == "map":
             return made, convert and (lambda entries: {name: element(part) for name, part in entries.items()})
@@ -182,7 +178,7 @@ def _bare_form(type_: Type, is_json: bool) -> Form:
     schema, convert = (Schema(_SCHEMA_TYPES[kind]), None) if kind in _SCHEMA_TYPES else _scalar(type_)
     if not is_json or kind in ("enum", "uuid"):
         return schema, convert
-    parse, finish = Converter(type_), _nullable(convert)
+    parse, finish = Converter(type_), nullable(convert)
     return schema, lambda value: finish(parse(value))
 
 
@@ -220,7 +216,7 @@ def _record(type_: Type, is_json: bool) -> Form:
                 schema = _from(replace(schema, default=default), field.type)
         fields.append(_from(Field(field.name, schema), field))
         if convert is not None or is_json:
-            converts[field.name] = _nullable(convert)
+            converts[field.name] = nullable(convert)
 
     def convert_row(row: dict[str, Any]) -> dict[str, Any]:
         converted = {name: each(row.get(name)) for name, each in converts.items()}
@@ -235,12 +231,12 @@ def _default(value: Any, type_: Type, schema: Schema, convert: Convert | None) -
     """Convert a default from the form of JSON input."""
     if type_.connect_name.startswith("io.debezium.") and schema.type is not SchemaType.BYTES:
         return value
-    return None if type_.kind in ("any", "recursion", "union") else _nullable(convert)(Converter(type_)(value))
+    return None if type_.kind in ("any", "recursion", "union") else nullable(convert)(Converter(type_)(value))
 
 
 def _union(type_: Type) -> Form:
     forms, names = [_form(part, False) for part in type_.parts], _branches(type_)
-    converts = {name: _nullable(convert) for name, (_, convert) in zip(names, forms, strict=True)}
+    converts = {name: nullable(convert) for name, (_, convert) in zip(names, forms, strict=True)}
     fields = [
         Field(name, _from(replace(schema, optional=True), part))
         for name, (schema, _), part in zip(names.values(), forms, type_.parts, strict=True)
@@ -298,16 +294,16 @@ def typed_values(schema: Schema | None) -> Convert | None:
         if (convert := typed_values(schema.element)) is None:
             return None
         if schema.type is SchemaType.MAP:
-            return _nullable(lambda entries: {key: convert(part) for key, part in entries.items()})
-        return _nullable(lambda values: list(map(convert, values)))
+            return nullable(lambda entries: {key: convert(part) for key, part in entries.items()})
+        return nullable(lambda values: list(map(convert, values)))
     if not schema.fields:
         is_text = type_.kind in ("any", "recursion", "union")
-        return _nullable(msgspec.json.decode) if is_text else _nullable(int) if type_.kind == "unsigned" else None
+        return nullable(msgspec.json.decode) if is_text else nullable(int) if type_.kind == "unsigned" else None
     converts = {field.name: typed_values(field.schema) for field in schema.fields}
     if type_.kind == "union":
-        branches = list(zip(converts, branch_names(type_), map(_nullable, converts.values()), strict=True))
-        return _nullable(
+        branches = list(zip(converts, branch_names(type_), map(nullable, converts.values()), strict=True))
+        return nullable(
             lambda row: next(((name, each(row[f])) for f, name, each in branches if row.get(f) is not None), None)
         )
     needed = {name: each for name, each in converts.items() if each is not None}
-    return _nullable(lambda row: row | {name: each(row.get(name)) for name, each in needed.items()}) if needed else None
+    return nullable(lambda row: row | {name: each(row.get(name)) for name, each in needed.items()}) if needed else None

@@ -13,8 +13,9 @@ from urllib.parse import quote
 
 import msgspec
 
+from ottla._schemas.types import TIMES
 from ottla.connect.api import ConfigError, ConnectError, DataError, Schema, SchemaType, SinkRecord
-from ottla.connect.connectors.values import TIMES, json_form, meaning_of
+from ottla.connect.connectors.values import json_form, meaning_of
 from ottla.connect.schema import PerSchema
 
 _DOCUMENT_ERRORS: Final = (

@@ -12,12 +12,12 @@ from functools import partial
 from typing import Any, Final, NamedTuple
 
 from ottla._schemas.logical import moment_of, parse_moment
-from ottla._schemas.types import US, Type
+from ottla._schemas.types import TIMES, US, Type
 from ottla._schemas.values import Convert
 from ottla.connect.api import DataError, Schema, SchemaType, SinkRecord
 from ottla.connect.connectors.changes.envelope import NEW_KEY, OLD_KEY
 from ottla.connect.connectors.sql_sink.config import DebeziumJdbcConfig, JdbcConfig
-from ottla.connect.connectors.values import TIMES, decimal, json_form, meaning_of, named, time_text
+from ottla.connect.connectors.values import decimal, json_form, meaning_of, named, time_text
 from ottla.connect.convert.json_values import write_json
 from ottla.connect.schema import TIMESTAMP_NAME, PerSchema
 
