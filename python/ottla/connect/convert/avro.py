@@ -2,12 +2,9 @@
 
 from __future__ import annotations
 
-import json
 from base64 import b64decode
-from collections.abc import Callable
 from typing import Any, Final
 
-from ottla._schemas.avro_codec import AvroCodec
 from ottla._schemas.logical import nanoseconds_of
 from ottla._schemas.types import US
 from ottla.connect.api import DataError
@@ -125,16 +122,3 @@ def to_avro(schema: Schema) -> Any:
         DataError: Avro cannot express the schema.
     """
     return _Writer().write(schema)
-
-
-def avro_writer(schema: Schema) -> tuple[Any, Callable[[Any], bytes]]:
-    """Return the Avro schema and a serializer for its values. Both may raise `DataError`."""
-    encode = AvroCodec({"": json.dumps(avro := to_avro(schema))}).write
-
-    def write(value: Any) -> bytes:
-        try:
-            return encode(value)
-        except ValueError as error:
-            raise DataError(str(error)) from None
-
-    return avro, write

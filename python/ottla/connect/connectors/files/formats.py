@@ -180,17 +180,16 @@ def _check_avro_names(schema: Schema) -> None:
 def _avro(schema: Schema, values: Sequence[Any]) -> bytes:
     """Write an object container file, as Avro's specification defines it, with the records of `AvroConverter`."""
     from ottla._schemas.avro_codec import AvroCodec
-    from ottla.connect.convert.avro import avro_writer
+    from ottla.connect.convert.avro import to_avro
 
     if schema.type is not SchemaType.STRUCT:
         schema, values = struct({"value": schema}), [{"value": value} for value in values]
     _check_avro_names(schema)
-    avro, write = avro_writer(replace_schema(schema, optional=False))
-    meta, long, data = (
-        AvroCodec({"": text}).write for text in ('{"type":"map","values":"bytes"}', '"long"', '"bytes"')
-    )
+    avro = json.dumps(to_avro(replace_schema(schema, optional=False)))
+    texts = avro, '{"type":"map","values":"bytes"}', '"long"', '"bytes"'
+    write, meta, long, data = (AvroCodec({"": text}).write for text in texts)
     sync = os.urandom(16)
-    parts = [b"Obj\1", meta({"avro.schema": json.dumps(avro).encode(), "avro.codec": b"deflate"}), sync]
+    parts = [b"Obj\1", meta({"avro.schema": avro.encode(), "avro.codec": b"deflate"}), sync]
     for start in range(0, len(values), _BLOCK_ROWS):
         block = values[start : start + _BLOCK_ROWS]
         parts += long(len(block)), data(zlib.compress(b"".join(map(write, block)), wbits=-15)), sync
