@@ -135,7 +135,7 @@ def project(installed: Environment, servers: str) -> Environment:
 
 def test_every_extra_is_covered(installed: Environment) -> None:
     declared = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["optional-dependencies"]
-    assert declared.keys() == {*EXTRAS, "dev"}
+    assert declared.keys() == {*EXTRAS, "dev", "iceberg-core"}
     installed.write("imports.py", IMPORT)
     served = " ".join(extra.modules for extra in EXTRAS.values())
     for_developers = "testing.pytest_plugin _protocol.generate _protocol.later_schemas"
