@@ -137,7 +137,10 @@ async def find_topic(network: Network, topic: str, *, auto_create: bool) -> None
             await network.refresh([topic], auto_create=True)
             if topic not in network.view.topics and await _creates_topics(network):
                 timeout_ms = CREATION_TIMEOUT_MS
-        await network.refresh_until_known([topic], auto_create=auto_create, timeout_ms=timeout_ms)
+        try:
+            await network.refresh_until_known([topic], auto_create=auto_create, timeout_ms=timeout_ms)
+        except ConnectionLost:  # a busy broker has said nothing about the topic yet
+            await network.refresh_until_known([topic], auto_create=auto_create, timeout_ms=CREATION_TIMEOUT_MS)
     except KafkaError as error:
         raise await explain_missing_topic(network, error, [topic], is_wanted=True) from error
 
