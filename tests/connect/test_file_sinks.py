@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import csv
+import json
 from collections.abc import Callable
 from contextlib import suppress
 from datetime import UTC, date, datetime
@@ -228,10 +230,19 @@ def test_debeziums_times_are_times_in_paths_and_in_json(tmp_path: Path) -> None:
     records = records_of([{"at": 86_400_000_001, "day": 2}], schema)
     files, _ = written(tmp_path, records, path="{time:yyyy-MM-dd}", timestamp_field="at")
     assert [path.partition("/")[0] for path in files] == ["1970-01-02"]
-    assert rows_of(files) == [{"at": "1970-01-02T00:00:00.000001Z", "day": "1970-01-03"}]
+    assert rows_of(files) == [{"at": "1970-01-02T00:00:00.000001", "day": "1970-01-03"}]
 
 
 def test_json_lines_keep_decimals_and_nan(tmp_path: Path) -> None:
     schema = api.struct({"price": api.DECIMAL(2), "x": api.FLOAT64, "raw": api.BYTES})
     files, _ = written(tmp_path, records_of([{"price": Decimal("12.50"), "x": float("nan"), "raw": b"\xff"}], schema))
     assert list(files.values()) == [b'{"price":12.50,"x":"NaN","raw":"/w=="}\n']
+
+
+@pytest.mark.parametrize("has_schema", [True, False])
+def test_a_nested_value_is_json_in_a_csv_file(tmp_path: Path, has_schema: bool) -> None:
+    row = {"tags": ["a", "b,c", ""], "home": {"city": "x=y, z"}, "name": "b,c"}
+    fields = {"tags": api.array(api.STRING), "home": api.struct({"city": api.STRING}), "name": api.STRING}
+    files, _ = written(tmp_path, records_of([row], api.struct(fields) if has_schema else None), format="csv")
+    (found,) = csv.DictReader(b"".join(files.values()).decode().splitlines())
+    assert found | {name: json.loads(found[name]) for name in ("tags", "home")} == row

@@ -88,7 +88,7 @@ def time_text(type_: Type, value: Any) -> str:
     text = moment_of("local-timestamp", US, microseconds).isoformat(
         "T", "milliseconds" if type_.unit_ns == MS else "microseconds"
     )
-    return f"{text}{f'{rest:03}' * bool(rest)}Z"
+    return text + f"{rest:03}" * bool(rest) + "Z" * (type_.kind == "timestamp")
 
 
 def json_form(schema: Schema | None, number: Callable[[Decimal], Any] | None = None, path: str = "") -> Convert | None:

@@ -160,9 +160,15 @@ def _has_records_in_lists(type_: Type) -> bool:
     return any(part.fields for part in type_.parts) or any(map(_has_records_in_lists, parts))
 
 
+def _cell(value: Any) -> str:
+    if isinstance(value, dict | list):
+        return _encode_json(value).decode()
+    return "" if value is None else text_of(value)
+
+
 def _csv(rows: Sequence[dict[str, Any]]) -> bytes:
     out = io.StringIO()
-    lines = (["" if value is None else text_of(value) for value in row.values()] for row in rows)
+    lines = (map(_cell, row.values()) for row in rows)
     csv.writer(out, lineterminator="\n").writerows([list(rows[0]), *lines])
     return out.getvalue().encode()
 
