@@ -100,6 +100,7 @@ def written(name: str, **more: str) -> tuple[Parts, SourceRecord]:
         "free": (SqlType("numeric", -1), "0.125"),
         "due": (SqlType("date", -1), "2027-01-15"),
         "stock": (SqlType("int4", -1), None),
+        "term": (SqlType("interval", -1), "400 days 00:00:00.000001"),
     }
     layout = [
         column(c, kind, parts.config, is_required=c == "id", default="10" if c == "stock" else None, has_nulls=False)
@@ -119,16 +120,19 @@ def text_of(name: str, **more: str) -> bytes:
 @pytest.mark.parametrize("transform", ["", "ExtractNewRecordState", "io.debezium.transforms.ExtractNewRecordState"])
 def test_our_own_names_keep_values(transform: str) -> None:
     row = b'{"id":1,"total":12.50,"wide":"12345678901234567890.0123456789","free":"0.125","due":"2027-01-15",'
-    assert row + b'"stock":null}' in text_of("Postgres", transforms="a" * bool(transform), transforms_a_type=transform)
+    assert row + b'"stock":null,"term":"P400DT0.000001S"}' in text_of(
+        "Postgres", transforms="a" * bool(transform), transforms_a_type=transform
+    )
 
 
 def test_debeziums_name_keeps_its_bytes() -> None:
     after = json.loads(text_of(DEBEZIUM))["after"]
-    assert (after["total"], after["due"], after["stock"]) == ("BOI=", 20833, 10)
+    assert (after["total"], after["due"], after["stock"], after["term"]) == ("BOI=", 20833, 10, 34560000000001)
 
 
 def test_a_chosen_format_wins_over_our_defaults() -> None:
     assert b'"due":20833' in text_of("Postgres", time_precision_mode="adaptive")
+    assert b'"term":34560000000001' in text_of("Postgres", interval_handling_mode="numeric")
     chosen = {"value_converter": "JsonConverter", "value_converter_decimal_format": "BASE64"}
     assert b'"total":"BOI="' in text_of("Postgres", value_converter_schemas_enable="false", **chosen)
 

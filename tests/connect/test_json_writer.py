@@ -32,7 +32,8 @@ from ottla.connect.convert.json_writer import writer
 SCHEMAS = [BOOLEAN, BYTES, DATE, DECIMAL(2), FLOAT64, INT8, INT64, STRING, array(INT8), struct({}), struct({"a": INT8})]
 SCHEMAS += [DECIMAL(0), DECIMAL(-2), Modes().decimal_type(10, 2)[0], Modes().date_type()[0]]
 SCHEMAS += [Modes().timestamp_type(3)[0], Modes(time="nanoseconds").timestamp_type(6)[0]]
-STYLES = [Style(), Style(True, True), Style(True, True, ("decimal", "time"))]
+SCHEMAS += [replace(INT64, name="io.debezium.time.MicroDuration")]
+STYLES = [Style(), Style(True, True), Style(True, True, ("decimal", "time", "interval")), Style(rejects_nan=True)]
 VALUES = [
     "".join(map(chr, range(300))) + "\u2028😀",
     "\ud800",

@@ -276,3 +276,9 @@ def test_json_schemas_with_references_and_closed_objects(registry: list[dict[str
     assert converter.from_bytes("t", with_id(0, b'{"a": 1}')) == (struct({"a": optional(INT64)}), {"a": 1})
     converter.to_bytes("t", PERSON, ANN)
     assert json.loads(registry[1]["schema"])["properties"]["home"]["additionalProperties"] is False
+
+
+@pytest.mark.parametrize("number", ["nan", "-inf"])
+def test_a_number_that_its_json_schema_rejects_is_not_written(number: str) -> None:
+    with pytest.raises(DataError, match=f"the field 'weight' is {number}"):
+        JsonSchemaConverter(CONFIG).to_bytes("people", PERSON, ANN | {"weight": float(number)})

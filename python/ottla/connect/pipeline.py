@@ -57,6 +57,7 @@ def own_defaults(connector: Mapping[str, str]) -> dict[str, str]:
     if "." in name and ":" not in name and not name.startswith("ottla."):
         return {}
     chosen = {"decimal": "value.converter.decimal.format" in connector, "time": "time.precision.mode" in connector}
+    chosen["interval"] = "interval.handling.mode" in connector
     return {
         "replace.null.with.default": "false",
         "decimal.format": "NUMERIC",

@@ -245,7 +245,7 @@ class JsonSchemaConverter(SchemaConverter):
     def __init__(self, config: JsonSchemaConfig, *, is_key: bool = False) -> None:
         super().__init__(config, is_key=is_key)
         self._is_open = config.object_additional_properties
-        self._style = Style(keeps_null=not config.replace_null_with_default)
+        self._style = Style(keeps_null=not config.replace_null_with_default, rejects_nan=True)
 
     def _text(self, schema: Schema, subject: str | None) -> str:
         from ottla.connect.convert.json_schema import to_json_schema

@@ -88,10 +88,10 @@ class JsonConfig:
         tuple[str, ...],
         Setting(
             "The types that are readable without a schema if schemas.enable is false. decimal: a number, or a string "
-            "if it may have more than 15 digits. time: dates and times in ISO 8601.",
+            "if it may have more than 15 digits. time: dates and times in ISO 8601. interval: durations in ISO 8601.",
             importance="LOW",
             group="Serialization",
-            choices=("decimal", "time"),
+            choices=("decimal", "time", "interval"),
         ),
     ] = ()
 

@@ -10,10 +10,12 @@ import re
 import secrets
 from collections.abc import Mapping
 from contextlib import suppress
-from datetime import date, datetime
+from datetime import date, datetime, timedelta
 from datetime import time as time_of_day
 from decimal import Decimal
 from typing import Any, Final, Literal, NamedTuple
+
+import msgspec
 
 from ottla._schemas.logical import LOGICAL, nanoseconds_of, reader_of
 from ottla._schemas.types import MS
@@ -23,6 +25,7 @@ from ottla.connect.convert.logical import days_of, plain_form, scale_of
 from ottla.connect.schema import DECIMAL_NAME, PRECISION, Schema, SchemaType
 
 DEPTH_MAX: Final = 200
+_INTERVAL: Final = "io.debezium.time.MicroDuration"
 _BITS: Final = {SchemaType.INT8: 7, SchemaType.INT16: 15, SchemaType.INT32: 31, SchemaType.INT64: 63}
 _PYTHON: Final[Mapping[SchemaType, type | tuple[type, ...]]] = {
     SchemaType.FLOAT32: (float, int),
@@ -44,9 +47,13 @@ class Style(NamedTuple):
     keeps_null: bool = False
     """Write nulls even if the schema has a default."""
     plain: tuple[str, ...] = ()
-    """`decimal` and `time`: write these logical types so that a reader needs no schema."""
+    """`decimal`, `time` and `interval`: write these logical types so that a reader needs no schema."""
+    rejects_nan: bool = False
+    """Reject NaN and infinity instead of writing them as strings."""
 
     def is_plain(self, schema: Schema) -> bool:
+        if schema.name == _INTERVAL:
+            return "interval" in self.plain
         logical = LOGICAL.get(schema.name)
         if logical is None or not (logical.unit_ns or logical.kind == "decimal"):
             return False
@@ -142,7 +149,7 @@ def _encoder(schema: Schema, style: Style, name: str) -> Convert:
 
         return encode_logical
     if style.is_plain(schema):
-        read = reader_of(LOGICAL[schema.name])
+        read = _interval if schema.name == _INTERVAL else reader_of(LOGICAL[schema.name])
 
         def encode_plain(value: Any) -> Any:
             check(value)
@@ -152,7 +159,15 @@ def _encoder(schema: Schema, style: Style, name: str) -> Convert:
 
         return encode_plain
     if schema.type in (SchemaType.FLOAT32, SchemaType.FLOAT64):
-        return lambda value: float_to_json(check(value))
+
+        def encode_float(value: Any) -> Any:
+            if isinstance(made := float_to_json(check(value)), str) and style.rejects_nan:
+                raise DataError(
+                    f"the field {name!r} is {value}, which is no number in JSON. AvroConverter can write it"
+                )
+            return made
+
+        return encode_float
     if schema.type is SchemaType.BYTES:
         return lambda value: base64.b64encode(check(value)).decode()
     if schema.type is SchemaType.ARRAY:
@@ -169,7 +184,15 @@ def _encoder(schema: Schema, style: Style, name: str) -> Convert:
     return check
 
 
+def _interval(microseconds: int) -> timedelta:
+    if abs(microseconds) >= 2**63 - 1:
+        raise ValueError("the interval is infinite")
+    return timedelta(microseconds=microseconds)
+
+
 def _text(value: Any) -> str:
+    if isinstance(value, timedelta):
+        return str(msgspec.to_builtins(value))
     return f"{value:f}" if isinstance(value, Decimal) else str(value.isoformat())
 
 

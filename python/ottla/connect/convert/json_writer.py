@@ -37,7 +37,8 @@ def _kind(schema: Schema, style: Style, name: str) -> tuple[str, Any]:
     if plain_form(schema):
         return "other", None
     if style.is_plain(schema):
-        logical = LOGICAL[schema.name]
+        if (logical := LOGICAL.get(schema.name)) is None:
+            return "other", None
         if logical.kind == "local-timestamp" and logical.unit_ns >= US:
             return "timestamp", logical.unit_ns // US
         return "date" if logical.kind == "date" else "other", None
