@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import select
 import socket
 import threading
@@ -184,6 +185,20 @@ def test_a_running_connector_leaves_other_tables_in_its_publication(server: Post
         server.execute("CREATE TABLE other (id int PRIMARY KEY); ALTER PUBLICATION dbz_publication SET TABLE other")
         assert told(source, 1) == [("r", 0)]
     assert sorted(server.execute("SELECT tablename FROM pg_publication_tables")) == [("other",), ("t",)]
+
+
+def test_columns_that_earlier_records_lack_are_named(server: PostgreSql, caplog: pytest.LogCaptureFixture) -> None:
+    with started(server) as source:
+        changes = (
+            "ALTER id SET NOT NULL",
+            "ADD note text",
+            "ADD flag bool NOT NULL DEFAULT false",
+            "RENAME note TO remark",
+        )
+        for number, change in enumerate(changes, 1):
+            server.execute(f"ALTER TABLE t {change}; INSERT INTO t VALUES ({number})")
+            assert told(source, 1) == [("c", number)]
+    assert re.findall(r"public\.t has new or renamed columns: (\w+)", caplog.text) == ["flag", "remark"]
 
 
 def test_a_table_that_leaves_the_users_publication(server: PostgreSql, caplog: pytest.LogCaptureFixture) -> None:

@@ -211,6 +211,7 @@ class LogTask(TablesTask[L]):
         if table is None or not rows:
             return []
         source = self.source(table.id, now_ms()) | {"snapshot": "true" if scan.is_initial else "incremental"}
+        self._noted.setdefault(table.id, table)
         records = snapshot_records(table, rows, source, self.offset)
         if scan.is_initial:
             mark_table(records, is_first=is_first, is_last=is_last, is_first_table=table.id == self._first_table)

@@ -168,6 +168,23 @@ class ChangesTask(SourceTask[C]):
 class TablesTask(ChangesTask[T]):
     """A CDC source task whose records are table rows."""
 
+    def __init__(self, config: T, context: SourceContext) -> None:
+        super().__init__(config, context)
+        self._noted: dict[TableId, Table[Any]] = {}
+
+    def note_columns(self, table: Table[Any]) -> None:
+        """Warn if a table has new columns in which its earlier rows have values: the log has no changes for them."""
+        if (old := self._noted.setdefault(table.id, table)) is table:
+            return
+        self._noted[table.id], may_be_renamed = table, not old.by_name.keys() <= table.by_name.keys()
+        new = [column for column in table.columns if column.name not in old.by_name]
+        if names := [c.name for c in new if may_be_renamed or not c.schema.optional or c.schema.default is not None]:
+            text = (
+                "%s has new or renamed columns: %s. Its earlier records lack them, so tables and copies have null "
+                "there until a row changes. An incremental snapshot (signal.data.collection) writes all rows again"
+            )
+            log.warning(text, table.id, ", ".join(names))
+
     def on_rows(
         self, table: Table[Any], rows: Sequence[Row], source: Json, last_key: str, place: TableId | None = None
     ) -> list[SourceRecord]:
@@ -177,6 +194,7 @@ class TablesTask(ChangesTask[T]):
         """
         self.offset = {**self.offset, "snapshot": str(place or table.id), "snapshot_key": last_key}
         self.count_rows(len(rows))
+        self.note_columns(table)
         return snapshot_records(table, rows, source, self.offset)
 
     def on_change(self, change: Change) -> list[SourceRecord]:

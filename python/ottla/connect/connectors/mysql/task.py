@@ -117,7 +117,7 @@ class MySqlTask(LogTask[MySqlConfig]):
                     records += self.transactions.end(self._log.time_us // 1000)
             else:
                 layout, changes, delivered = item
-                table = layout.table
+                self.note_columns(table := layout.table)
                 source = self.source(table.id)
                 if changes[0][0] != "c" or delivered or layout.is_versioned or not self.has_plain_inserts(table):
                     self._on_rows(records, item, source)

@@ -337,6 +337,8 @@ class PostgresTask(LogTask[PostgresConfig]):
             case Relation(oid, table):
                 self._tables[oid] = _Logged(message, self.database) if self.config.wants(table) else None
                 self.on_altered(table)
+                if logged := self._tables[oid]:
+                    self.note_columns(logged.table)
             case pgoutput.Truncate(oid):
                 kept = self._next_change(records, lsn)
                 if logged := self._tables[oid]:
