@@ -7,8 +7,9 @@ from functools import cached_property
 from typing import Any, ClassVar, Final, Protocol
 
 from ottla._schemas.plan import PLAIN, Source
+from ottla._schemas.shown import from_shown, to_shown
 from ottla._schemas.types import Type
-from ottla._schemas.values import Converter, from_text
+from ottla._schemas.values import Convert, Converter, from_text
 
 FORMAT_NAMES: Final = {"AVRO": "Avro", "JSON": "JSON Schema", "PROTOBUF": "Protobuf"}
 Write = Callable[[Any], bytes]
@@ -60,6 +61,21 @@ class Codec:
         """Return `read`. With `names_records`, each record of a union that has several is a `Branch`."""
         return self.read
 
+    def read_shown(self, payload: bytes) -> Any:
+        """Like `read`, but with the dates, times and decimals that Connect's logical types stand for."""
+        value, type_ = self.read(payload), self.type_of(payload)
+        if (key := id(type_)) not in self._to_shown:  # the codec keeps its types, whose hash is slow
+            self._to_shown[key] = to_shown(type_)
+        return convert(value) if (convert := self._to_shown[key]) else value
+
+    @cached_property
+    def _to_shown(self) -> dict[int, Convert | None]:
+        return {}
+
+    @cached_property
+    def _from_shown(self) -> Convert | None:
+        return from_shown(self.type)
+
     def writer(self, prefix: bytes = b"", source: Source = PLAIN) -> Write:
         """Return a new function that checks a value, and encodes it after `prefix`."""
         raise NotImplementedError
@@ -71,6 +87,7 @@ class Codec:
     def write_text(self, text: bytes) -> bytes:
         """Encode a value that is given as JSON, or as plain text if the schema is a string."""
         value = from_text(text, self.type)
+        value = self._from_shown(value) if self._from_shown else value
         try:
             return self._write_parsed(value)
         except ValueError:

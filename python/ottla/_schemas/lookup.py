@@ -135,11 +135,16 @@ class Schemas:
         schema_id, payload = split_id(data)
         return self.codec(schema_id).read(payload)
 
+    def shown(self, data: bytes) -> Any:
+        """Like `read`, for people: a captured date is a `date`, and not the number of its day."""
+        schema_id, payload = split_id(data)
+        return self.codec(schema_id).read_shown(payload)
+
     def key_text(self, key: bytes) -> bytes:
         """Return a key as JSON or text, or unchanged if it cannot be decoded: binary numbers also begin with zeros."""
         if is_framed(key) and self._may_be_key_id(split_id(key)[0]):
             try:
-                return to_text(self.read(key))
+                return to_text(self.shown(key))
             except ValueError:
                 return key
         return key

@@ -152,7 +152,7 @@ def _deserializers(schemas: Schemas, topic: str, *, keys: bool) -> dict[str, Any
     def of_value(data: bytes) -> bytes:
         if not is_framed(data) and not schemas.cached((subject,), lambda: schemas.latest_id(subject) is not None):
             return data
-        value = schemas.read(data)
+        value = schemas.shown(data)
         return value.encode(errors="replace") if isinstance(value, str) else _Json(to_json(value))
 
     @taking_ids

@@ -50,7 +50,7 @@ class Decoder:
                 self.problem = f"the console decodes at most {DECODED_BYTES_MAX} bytes: use ottla consume"
             else:
                 try:
-                    value = await self._call(lambda whole: to_text(schemas.read(whole)), data, search)
+                    value = await self._call(lambda whole: to_text(schemas.shown(whole)), data, search)
                     self.schema_id = split_id(data[:17])[0]
                 except (ValueError, RegistryUnavailable, MissingExtra) as error:
                     self.problem = str(error)

@@ -249,24 +249,6 @@ def resolve(value: Any, writer: Shape, reader: Shape) -> Any:
     return value.decode() if (writer.kind, reader.kind) == ("bytes", "string") else value
 
 
-def from_stored(shape: Shape, found: Any) -> Any:
-    """Convert the numbers in which Connect stores times. They are all that a format's own library knows of those."""
-    if shape.kind == "record" and isinstance(found, dict):
-        return {column.name: from_stored(column.shape, found.get(column.name)) for column in shape.columns}
-    if shape.kind == "map" and isinstance(found, dict):
-        return {key: from_stored(shape.parts[0], part) for key, part in found.items()}
-    if shape.kind == "array" and isinstance(found, list):
-        return [from_stored(shape.parts[0], part) for part in found]
-    units = {"date": "days", "day number": "days", "timestamp ms": "milliseconds"}
-    units |= dict.fromkeys(("time", "local timestamp"), "microseconds")
-    if shape.kind not in units or type(found) is not int:
-        return found
-    moment = _EPOCH + timedelta(**{units[shape.kind]: found})
-    return (
-        moment.date() if units[shape.kind] == "days" else moment.time() if shape.kind == "time" else moment
-    ).isoformat()
-
-
 def differences(shape: Shape, expected: Any, found: Any, *, is_text: bool, path: str = "") -> Iterator[str]:
     """Name each place where a reader's result is not the expected value.
 

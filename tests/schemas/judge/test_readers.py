@@ -37,7 +37,7 @@ from tests.kit.console import serving
 from tests.kit.tables import by_polars
 from tests.kit.waiting import wait_until
 from tests.schemas.judge import writers
-from tests.schemas.judge.cases import PARTITIONS, Case, Row, Shape, differences, from_stored
+from tests.schemas.judge.cases import PARTITIONS, Case, Row, Shape, differences
 
 Pairs = list[tuple[Any, Any]]
 """Keys and values, in the order of each partition. A reader without keys gives None."""
@@ -138,21 +138,15 @@ def by_streams(setup: Setup, case: Case) -> Pairs | None:
         return from_instances(case, [(k, v.value) for k, v in driver.get_timestamped_key_value_store("rows").all()])
 
 
-def shown(case: Case, pairs: Pairs) -> Pairs:
-    return (
-        [(key, from_stored(case.versions[-1], value)) for key, value in pairs] if case.writer == "converter" else pairs
-    )
-
-
 def by_consume(setup: Setup, case: Case) -> Pairs:
     out = setup.command("consume", case.topic, "--from-beginning", "--json", "-n", str(len(case.rows)))
-    return shown(case, [(line["key"], line["value"]) for line in map(loads, out.splitlines())])
+    return [(line["key"], line["value"]) for line in map(loads, out.splitlines())]
 
 
 def by_console(setup: Setup, case: Case) -> Pairs:
     url = f"{setup.console_url}/topics/{case.topic}/messages?from=earliest&download"
     response = wait_until(lambda: (got := httpx.get(url, timeout=60)).is_success and got, timeout_s=60)
-    return shown(case, [(loads(line["key"]), loads(line["value"])) for line in map(loads, response.text.splitlines())])
+    return [(loads(line["key"]), loads(line["value"])) for line in map(loads, response.text.splitlines())]
 
 
 def by_scan(setup: Setup, case: Case) -> Pairs:
