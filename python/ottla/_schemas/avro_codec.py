@@ -15,7 +15,8 @@ from msgspec import UNSET
 from ottla._schemas.avro_plans import Reading, Writing
 from ottla._schemas.avro_types import AVRO_LOGICAL, is_recursive, type_of_avro
 from ottla._schemas.codec import Codec, Read, Write
-from ottla._schemas.logical import DAY, nanoseconds_of
+from ottla._schemas.logical import DAY, JSON_NAME, nanoseconds_of
+from ottla._schemas.models import OBJECT
 from ottla._schemas.plan import PLAIN, Source, reader_of
 from ottla._schemas.types import US, Field, Type, unscaled
 from ottla._schemas.values import Converter
@@ -114,8 +115,11 @@ def _branch(type_: Type, defined: set[str], where: str) -> Any:
         fields = [_avro_field(field, defined, f"{type_.name}.{field.name}") for field in type_.fields]
         return {"type": "record", "name": type_.name, "fields": fields}
     match type_.kind:
+        case "any" if type_.connect_name == OBJECT:
+            return {"type": "string", "connect.name": JSON_NAME}
         case "any":
-            raise TypeError(f"{where}: Avro has no untyped values and no tuples of mixed types. Use json_schema")
+            problem = "Avro has no untyped values and no tuples of mixed types"
+            raise TypeError(f"{where}: {problem}. Use dict[str, Any] for a JSON object, or json_schema")
         case "array" | "map":
             element = _to_avro(type_.parts[0], defined, where)
             return {"type": type_.kind, "items" if type_.kind == "array" else "values": element}
@@ -156,6 +160,8 @@ def _avro_default(value: Any, type_: Type) -> Any:
             return nanoseconds_of(value) // (DAY if type_.kind == "date" else US)
         case "uuid":
             return str(value)
+        case "any":
+            return json.dumps(value)
         case "union" | "recursion":
             raise ValueError("Avro has no such default")
     return value

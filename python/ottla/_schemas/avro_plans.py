@@ -13,8 +13,9 @@ from typing import Any, Final
 
 from msgspec import UNSET
 
+from ottla._common import fast_json
 from ottla._schemas.avro_types import AVRO_LOGICAL
-from ottla._schemas.logical import nanoseconds_of
+from ottla._schemas.logical import JSON_NAME, nanoseconds_of
 from ottla._schemas.plan import PLAIN, Node, Part, Source, calling
 from ottla._schemas.resolution import short_name
 from ottla._schemas.types import US
@@ -30,6 +31,8 @@ _PROMOTIONS: Final = {
     "string": ("bytes",),
     "bytes": ("string",),
 }
+_encode_json: Final = fast_json.encoder(allow_nan=False)
+"""Writes a class's `dict[str, Any]`. It rejects what JSON lacks, which would be read as another type."""
 _NAMED: Final = ("record", "enum", "fixed")
 _JSON_TYPES: Final[Mapping[str, Any]] = {"null": type(None), "boolean": bool, "array": list}
 _JSON_TYPES |= {"record": dict, "map": dict, "int": int, "long": int, "float": int | float, "double": int | float}  # type: ignore[misc,operator]
@@ -72,6 +75,8 @@ class Writing:
 
     def node(self, avro: Any) -> Node:
         avro, source = _defined(avro, self._named), self._source
+        if source.model and avro.get("connect.name") == JSON_NAME:  # bytes have the encoding of a string
+            return Node("bytes", label="JSON", coerce=_encode_json)
         match base := avro["type"]:
             case "record" | "enum" if avro["name"] in self._known:
                 return self._known[avro["name"]]

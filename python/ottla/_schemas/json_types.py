@@ -68,7 +68,10 @@ class _Translation:
             return _with_alternatives(self.type_of(own, inner, name), parts)
         if kinds in (None, "object") and branches:
             rest = [branch for branch in branches if not (isinstance(branch, dict) and branch.get("type") == "null")]
-            return union_of([self.type_of(branch, inner, "") for branch in rest], nullable=len(rest) < len(branches))
+            parts = [self.type_of(branch, inner, "") for branch in rest]
+            if len(parts) == 1 and parts[0].kind == "any":  # keeps its title
+                return parts[0]
+            return union_of(parts, nullable=len(rest) < len(branches))
         if kinds is None:
             values = [node["const"]] if "const" in node else node.get("enum", ())
             kinds = list(dict.fromkeys(_JSON_TYPES.get(type(value), "any") for value in values))

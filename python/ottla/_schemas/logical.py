@@ -22,6 +22,7 @@ EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 DAY: Final = 86_400_000 * MS
 INFINITE: Final = {"infinity": 9_223_372_036_825_200_000, "-infinity": -9_223_372_036_832_400_000}
 """PostgreSQL's infinite timestamps, as the numbers that Debezium writes in any unit."""
+JSON_NAME: Final = "io.debezium.data.Json"
 _MICROSECOND: Final = timedelta(microseconds=1)
 _LOCAL_EPOCH: Final = EPOCH.replace(tzinfo=None)
 
@@ -51,7 +52,7 @@ LOGICAL: Final[Mapping[str | None, Logical]] = {
     "io.debezium.time.NanoTimestamp": Logical("local-timestamp", "long", 1),
     "io.debezium.time.IsoTimestamp": Logical("local-timestamp", "string"),
     "io.debezium.time.ZonedTimestamp": Logical("timestamp", "string"),
-    "io.debezium.data.Json": Logical("json", "string"),
+    JSON_NAME: Logical("json", "string"),
     "io.debezium.data.Uuid": Logical("uuid", "string"),
     "io.debezium.data.VariableScaleDecimal": Logical("decimal", "record"),
 }

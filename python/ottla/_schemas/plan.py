@@ -121,6 +121,8 @@ class Source(Struct, frozen=True):
     def node(self, kind: str, label: str = "", **attributes: Any) -> Node:
         """Return a node for writing a value that is not a record."""
         convert = {"array": _list, "map": _with_text_keys}.get(kind) or partial(self._scalar, kind)
+        if kind == "decimal" and label and self.model is not None:
+            label += ". Round it, or declare more in the class (docs/schemas.md)"
         coerce = partial(self._coerce, convert, kind in ("enum", "string"))
         return Node(kind, label=label or f"of type {kind}", coerce=coerce, **attributes)
 

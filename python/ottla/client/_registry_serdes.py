@@ -12,6 +12,7 @@ from typing import Any, TypeVar
 from ottla._schemas.adapters import adapter_of
 from ottla._schemas.codec import Codec, Write
 from ottla._schemas.framing import SchemaId, split_id, taking_ids, with_id
+from ottla._schemas.logical import JSON_NAME
 from ottla._schemas.lookup import CACHED_MAX, Schemas
 from ottla._schemas.models import Model
 from ottla._schemas.plan import PLAIN, Source
@@ -122,7 +123,9 @@ def _text(model: Model, kind: str) -> str:
     if kind == "AVRO":
         from ottla._schemas.avro_codec import to_avro
 
-        return to_avro(model.type)
+        if JSON_NAME in (text := to_avro(model.type)) and model.parses_json:  # its other fields would be read as text
+            raise TypeError(f"{model.name}: in Avro, use dict[str, Any] in place of pydantic.Json")
+        return text
     if kind == "PROTOBUF":
         from ottla._schemas.protobuf_codec import to_protobuf
 

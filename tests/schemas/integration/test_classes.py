@@ -15,6 +15,8 @@ import pydantic
 import pytest
 from pydantic import BaseModel, Field
 
+from ottla._schemas.lookup import Schemas
+from ottla._schemas.values import to_text
 from ottla.client import DecodeError, TopicPartition, serializers, sync
 from ottla.connect import api
 from ottla.connect.schema_converters import AvroConverter, JsonSchemaConverter, ProtobufConverter
@@ -85,6 +87,61 @@ def test_a_captured_row_is_read_into_a_class(broker: EmbeddedBroker, serde_of: A
     found = serde_of(broker.registry_url, event).deserialize(data)
     assert {name: getattr(found.after, name) for name in CAPTURED} == {name: one[2] for name, one in CAPTURED.items()}
     assert found.days == [AT.date()]
+
+
+@pytest.mark.parametrize("serde_of", FORMATS)
+def test_the_tools_show_and_take_the_dates_and_decimals_of_a_captured_row(
+    broker: EmbeddedBroker, serde_of: Any
+) -> None:
+    columns = api.struct({name: replace(one[0], optional=True) for name, one in CAPTURED.items()}, name="shop.Value")
+    schema = api.struct({"after": columns, "days": api.array(CAPTURED["due"][0])}, name="shop.E")
+    value = {"after": {name: one[1] for name, one in CAPTURED.items()}, "days": [20833, 2**31 - 1]}
+    converter = CONVERTERS[serde_of](CONVERTERS[serde_of].config_type(schema_registry_url=(broker.registry_url,)))
+    data, schemas = converter.to_bytes(f"shown-{serde_of.__name__}", schema, value), Schemas(broker.registry_url)
+    text = to_text(schemas.shown(data))
+    found = json.loads(text, parse_float=Decimal)
+    expected = {"due": "2027-01-15", "nanos": "09:30:00.250000", "at_micros": "2027-01-15T09:30:00.250000"}
+    expected |= {"any_scale": Decimal("12.50"), "price": Decimal("12.50"), "long_time": 30 * 3600 * 10**6}
+    assert {name: found["after"][name] for name in expected} == expected
+    assert found["days"] == ["2027-01-15", 2**31 - 1]  # PostgreSQL's infinity
+    for given in (text, to_text(schemas.read(data))):
+        assert schemas.read(schemas.write_text(int.from_bytes(data[1:5]), given)) == schemas.read(data)
+
+
+@pytest.mark.parametrize("base", ["pydantic", "dataclass", "msgspec"])
+def test_avro_holds_an_untyped_dict_as_json(broker: EmbeddedBroker, base: str) -> None:
+    kinds = {"document": dict[str, Any] | None, "list": list[dict[str, Any]], "missing": dict[str, Any] | None}
+    row = class_of(base, f"Untyped_{base}", kinds)
+    value = row(document={"a": [1.5, None, {"b": 2**70}]}, list=[{"x": "[1]"}, {}], missing=None)
+    serde = serializers.avro(broker.registry_url, row)
+    assert serde.deserialize(serde.serialize(value)) == value
+    with pytest.raises(ValueError, match="the field 'document'"):
+        serde.serialize(row(document={"at": AT}, list=[], missing=None))
+    columns = api.struct({"document": CAPTURED["document"][0]}, name="shop.Value")
+    converter = AvroConverter(AvroConverter.config_type(schema_registry_url=(broker.registry_url,)))
+    reader = serializers.avro(broker.registry_url, class_of(base, "Row", {"document": dict[str, Any]}))
+    assert reader.deserialize(converter.to_bytes("jsonb", columns, {"document": '{"a": 1}'})).document == {"a": 1}
+
+
+def test_an_untyped_field_keeps_its_default_and_is_never_read_as_text(broker: EmbeddedBroker) -> None:
+    kind = class_of("pydantic", "Extra", {"extra": (dict[str, Any], {"a": 1})})
+    serde = serializers.avro(broker.registry_url, kind)
+    data = serde.serialize(kind())
+    schema = httpx.get(f"{broker.registry_url}/schemas/ids/{int.from_bytes(data[1:5])}").json()["schema"]
+    assert json.loads(json.loads(schema)["fields"][0]["default"]) == {"a": 1}
+    with pytest.raises(TypeError, match=r"pydantic\.Json"):
+        serializers.avro(broker.registry_url, class_of("pydantic", "Mixed", {"a": dict, "b": pydantic.Json[int]}))
+
+
+@pytest.mark.parametrize("serde_of", [serializers.avro, serializers.protobuf])
+def test_a_dataclass_sets_the_places_of_a_decimal(broker: EmbeddedBroker, serde_of: Any) -> None:
+    rate, subject = Decimal("0.0123456789"), f"rates-{serde_of.__name__}"
+    plain = class_of("dataclass", "Rate", {"rate": Decimal})
+    with pytest.raises(ValueError, match=r"at most 9 places.*Round it, or declare more"):
+        serde_of(broker.registry_url, plain, subject=subject).serialize(plain(rate))
+    wide = class_of("dataclass", "Rate", {"rate": Annotated[Decimal, msgspec.Meta(extra_json_schema={"scale": 10})]})
+    serde = serde_of(broker.registry_url, wide, subject=f"wide-{subject}")
+    assert serde.deserialize(serde.serialize(wide(rate))) == wide(rate)
 
 
 def test_a_record_that_does_not_fit_names_field_topic_partition_and_offset(broker: EmbeddedBroker) -> None:

@@ -120,7 +120,7 @@ def test_a_class_evolves(broker: EmbeddedBroker, serde_of: Any) -> None:
 def test_a_field_that_the_format_lacks_is_named() -> None:
     @dataclass
     class Loose:
-        extra: dict[str, Any] = field(default_factory=dict)
+        extra: list[Any] = field(default_factory=list)
 
     with pytest.raises(TypeError, match=r"Loose\.extra.*json_schema"):
         serializers.avro("http://unused", Loose)
