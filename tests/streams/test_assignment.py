@@ -185,11 +185,5 @@ def test_the_clocks_and_markers_of_many_stores_fit_the_offset_metadata(stores: i
     markers = {window_marker(name): 60_000 for name in names}
     markers |= dict(changelog_marker("cluster", name, uuid.uuid5(uuid.NAMESPACE_DNS, name)) for name in names)
     text = encode_times("in", {"in": 5} | clocks | markers)
-    assert len(text) <= 4096
-    found = decode_times("in", text)
-    assert found["in"] == 5
-    if stores <= 70:
-        assert found == {"in": 5} | clocks | markers
-    else:  # a missing marker disables a check, so clocks are left out first
-        assert len(found) > 200
-        assert found.items() - {("in", 5)} < markers.items()
+    assert (len(text) <= 4096) == (stores <= 70)
+    assert decode_times("in", text) == {"in": 5} | clocks | markers

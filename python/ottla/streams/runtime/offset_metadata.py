@@ -23,7 +23,7 @@ _SIZE: Final = struct.Struct(">i")
 _TIME: Final = struct.Struct(">q")
 _TEXT_MAX: Final = 4_000
 """Brokers accept 4096 bytes by default (`offset.metadata.max.bytes`)."""
-_EXPANDED_BYTES_MAX: Final = 1 << 20
+_EXPANDED_BYTES_MAX: Final = 32 << 20
 
 
 def changelog_marker(cluster_id: str | None, topic: str, topic_id: uuid.UUID | None) -> tuple[str, int]:
@@ -42,20 +42,17 @@ def window_marker(store: str) -> str:
 def encode_times(topic: str, times: Mapping[str, int]) -> str:
     """Encode the result of `Task.times` for the offset of one topic.
 
-    The numbers of about 80 windowed stores fit. Beyond that, the last clocks are left out, and then the last markers.
+    The numbers of about 80 windowed stores fit a broker's default limit. None is left out: the commit fails instead.
     """
     time = times.get(topic, NO_TIMESTAMP)
     entries = []
-    for name in sorted((name for name in times if "/" in name), key=lambda name: not name.startswith("/")):
+    for name in (name for name in times if "/" in name):
         data = name.encode()
         entries.append(_SIZE.pack(len(data)) + data + _TIME.pack(times[name]))
-    while True:
-        body = _SIZE.pack(len(entries)) + b"".join(entries) if entries else b""
-        if len(text := base64.b64encode(_HEAD.pack(_VERSION, time) + body)) > _TEXT_MAX:
-            text = base64.b64encode(_HEAD.pack(_COMPRESSED, time) + zlib.compress(body))
-        if len(text) <= _TEXT_MAX:
-            return text.decode()
-        del entries[len(entries) * _TEXT_MAX // len(text) :]
+    body = _SIZE.pack(len(entries)) + b"".join(entries) if entries else b""
+    if len(text := base64.b64encode(_HEAD.pack(_VERSION, time) + body)) > _TEXT_MAX:
+        text = base64.b64encode(_HEAD.pack(_COMPRESSED, time) + zlib.compress(body))
+    return text.decode()
 
 
 def decode_times(topic: str, text: str) -> dict[str, int]:

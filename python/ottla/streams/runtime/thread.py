@@ -16,7 +16,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Final, Literal, TypeAlias
 
-from ottla.client import TopicPartition
+from ottla.client import OffsetAndMetadata, TopicPartition
 from ottla.client.lowlevel import now_ms
 from ottla.errors import ErrorCode, KafkaError
 from ottla.streams.core.flush_limit import FlushLimit
@@ -70,6 +70,16 @@ logger = logging.getLogger("ottla.streams")
 
 def _is_corruption(error: BaseException | None) -> bool:
     return error is not None and (isinstance(error, TaskCorruptedError) or _is_corruption(error.__cause__))
+
+
+def _clocks_too_large(tasks: list[StreamTask], offsets: Mapping[TopicPartition, OffsetAndMetadata]) -> StreamsError:
+    largest = max(offsets, key=lambda partition: len(offsets[partition].metadata))
+    task, size_bytes = next(task for task in tasks if largest in task.inputs), len(offsets[largest].metadata)
+    return StreamsError(
+        f"task {task.task_id} cannot commit: the clocks of its {len(task.task.state.stores)} stores take {size_bytes} "
+        f"bytes of offset metadata. Raise the brokers' offset.metadata.max.bytes to at least {2 * size_bytes}, or "
+        "split the task with `repartition`."
+    )
 
 
 def _dirty_entries(tasks: list[StreamTask]) -> int:
@@ -452,6 +462,8 @@ class StreamThread:
             try:
                 self._producer.commit(self._client, offsets, identity)
             except KafkaError as error:
+                if error.code is ErrorCode.OFFSET_METADATA_TOO_LARGE:
+                    raise _clocks_too_large(due, offsets) from error
                 # In a streams group, a heartbeat may advance the member epoch while the tasks stay the same.
                 is_stale = error.code in (ErrorCode.ILLEGAL_GENERATION, ErrorCode.STALE_MEMBER_EPOCH)
                 if not is_stale or (newer := self._call(partial(self._group.identity, refresh=True))) == identity:
