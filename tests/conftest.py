@@ -14,6 +14,8 @@ from hypothesis import HealthCheck, settings
 from xdist.remote import Producer
 from xdist.scheduler import LoadScopeScheduling
 
+from tests.kit.thresholds import Limits
+
 if TYPE_CHECKING:  # tests/wheel runs without Ottla in its own environment
     from ottla.testing.broker import EmbeddedBroker
     from tests.kit.wire import Wire
@@ -66,6 +68,12 @@ def wire(broker: EmbeddedBroker) -> Iterator[Wire]:
 @pytest.fixture
 def data_dir(tmp_path: Path) -> Path:
     return tmp_path / "data"
+
+
+@pytest.fixture(params=["lowered", pytest.param("real", marks=pytest.mark.soak)])
+def limits(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Limits:
+    """Runs a test with lowered constants, and in `make soak` with the real ones."""
+    return Limits(monkeypatch, is_real=request.param == "real")
 
 
 @pytest.fixture
