@@ -23,6 +23,7 @@ from ottla.connect.api import TopicPartition
 from ottla.connect.pipeline import Converters
 from ottla.connect.runtime.sink import Context
 from ottla.testing.broker import BrokerProcess
+from tests.kit.thresholds import Limits
 from tests.systems.databases import PostgreSql
 from tests.systems.debezium_cases import session
 from tests.systems.pipes import Source, connector, texts
@@ -271,6 +272,20 @@ def test_key_changes_without_a_table_for_notes(servers: Any, caplog: pytest.LogC
     assert 'CREATE TABLE IF NOT EXISTS "copy"."ottla_key_changes"' in caplog.text
 
 
+def test_one_transaction_changes_more_keys_than_notes_are_kept_in_memory(servers: Any, limits: Limits) -> None:
+    """The first half of the rows moves onto the second half, which moves away only after that many notes."""
+    half = limits.lower("connect.connectors.sql_sink.moves._IN_MEMORY_MAX", 3) + 2
+    with copying(servers, PostgreSql, PostgreSql, auto_create=False) as copy:
+        copy.source = Source(copy.source.settings, max_batch_size=1_000)
+        copy.target.execute("CREATE TABLE copy.t (id INT PRIMARY KEY, v TEXT)")
+        copy.run(f"{DEFERRED}; INSERT INTO t SELECT n, n FROM generate_series(1, {2 * half}) n")
+        copy.catch_up()
+        for statement in (f"UPDATE t SET id = id + {half}", "UPDATE t SET id = -id WHERE v = '1'"):
+            copy.run(statement)
+            copy.catch_up()
+            copy.assert_equal(["id", "v"])
+
+
 def test_unchanged_large_values_follow_their_key(servers: Any) -> None:
     kinds = {"a": "TEXT", "b": "BYTEA", "c": "JSONB", "d": "NUMERIC(5,1)[]", "e": "UUID[]"}
     with copying(servers, PostgreSql, PostgreSql) as copy:
@@ -327,6 +342,7 @@ def test_verify(servers: Any, tmp_path: Path, source: type, target: type) -> Non
         zoned = "TIMESTAMPTZ" if copy.is_postgresql else "TIMESTAMP(3)"
         copy.run(f"CREATE TABLE t (id INT PRIMARY KEY, n INT, j JSON, z {zoned}, f FLOAT4, d DECIMAL(5,2), c TIME(3))")
         copy.catch_up()
+        copy.run(f"INSERT INTO t (id) VALUES {', '.join(f'({number})' for number in range(100, 2_600))}")
         for id_ in range(1, 5):
             copy.run(f"""INSERT INTO t VALUES ({id_}, 0, '{{"a": [1, 2]}}', '2020-01-02', 1.1, 1.5, '01:02:03.5')""")
         copy.catch_up()
@@ -337,5 +353,10 @@ def test_verify(servers: Any, tmp_path: Path, source: type, target: type) -> Non
         (file := tmp_path / "connectors.json").write_text(json.dumps({"connectors": connectors}))
         for statement in ("DELETE FROM zz_end", "DELETE FROM t WHERE id = 1", "UPDATE t SET n = 1 WHERE id = 2"):
             copy.run(statement)
-        copy.run("INSERT INTO t (id) VALUES (9)")
-        assert verify("shop") == verify("copy") == [(1, "extra"), (2, "different", "n"), (9, "missing")]
+        copy.run("INSERT INTO t (id) VALUES (9), (9000)")
+        copy.run("DELETE FROM t WHERE id = 2500")  # several chunks come before these
+        copy.run("UPDATE t SET n = 1 WHERE id = 1500")
+        early = [(1, "extra"), (2, "different", "n"), (9, "missing")]
+        assert (
+            verify("shop") == verify("copy") == [*early, (1500, "different", "n"), (2500, "extra"), (9000, "missing")]
+        )

@@ -59,6 +59,8 @@ class Moves:
         self._target, self._may_create = target, may_create
         self.memory: dict[str, Note] = {}
         """The caller restores this after a rollback."""
+        self._transactions: dict[str, Any] = {}
+        """By table, the source's transaction of its last key change."""
         self._exists: dict[str, bool] = {}
         self._tried: set[str] = set()
         self._expiry_s: dict[str, float] = {}
@@ -103,13 +105,22 @@ class Moves:
             self.memory.pop(name, None)
         else:
             self.memory[name] = note
-            if len(self.memory) > _IN_MEMORY_MAX:
-                del self.memory[next(iter(self.memory))]
+
+    def _evict(self) -> None:
+        """Delete the oldest notes in memory, but no count of a transaction that may continue: a row would be lost."""
+        while len(self.memory) > _IN_MEMORY_MAX:
+            name, note = next(iter(self.memory.items()))
+            if isinstance(note.content, list) and note.content[0] in self._transactions.values():
+                return
+            del self.memory[name]
 
     def resolved(self, write: Write, move: Move, columns: Sequence[str]) -> list[Write]:
         """Return the write to execute for half of a key change, if any. Earlier writes must have been executed."""
         # The note "rows" has the source's transaction, and how many rows have the key before and after the change.
         table, name = write.table, _name("rows", write.table, write.key)
+        if move.lsn:
+            self._transactions[table] = move.transaction
+            self._evict()
         note = self._read(table, name, _LATEST if move.is_tombstone else move.lsn)
         if move.is_tombstone and note and note.content[1] > 1:  # the deletion before this tombstone was skipped
             return []
