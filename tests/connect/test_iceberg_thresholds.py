@@ -5,10 +5,14 @@ from __future__ import annotations
 import os
 import random
 from pathlib import Path
+from typing import Any
 
 import pytest
 
-from tests.kit.tables import TIDY, Topic, by_pyiceberg, sync
+from ottla._objects.directory import DirectoryStore
+from ottla.connect.api import Header
+from tests.kit.tables import TIDY, Topic, Writer, by_pyiceberg, read, sync
+from tests.kit.thresholds import Limits
 
 LOWERED = {
     "core.RUN_MIN": 3,
@@ -21,13 +25,58 @@ LOWERED = {
 
 
 @pytest.mark.parametrize("upsert", [False, True], ids=["append", "upsert"])
-def test_the_table_equals_its_topic(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, upsert: bool) -> None:
+def test_the_table_equals_its_topic(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, limits: Limits, upsert: bool
+) -> None:
     monkeypatch.setattr(os, "fsync", lambda _: None)
     for name, value in LOWERED.items():
-        monkeypatch.setattr(f"ottla.connect.connectors.iceberg.{name}", value)
+        limits.lower(f"connect.connectors.iceberg.{name}", value)
     topic, chance = Topic(), random.Random(0)
-    for step in range(12):
-        topic.add_random(chance, 10)
+    for step in range(limits.either(12, 24)):
+        topic.add_random(chance, *limits.either((10, 12), (5_500, 4_000)))
         sync(topic, tmp_path, upsert=upsert, **TIDY)
         if step % 4 == 3:
             topic.check(tmp_path, [by_pyiceberg], upsert=upsert)
+
+
+class MovingRows(Topic):
+    """Change events whose old keys are in partition 0, and whose new keys are in partition 1."""
+
+    def _event(self, operation: str, after: Any, key: int, partition: int, *headers: Header) -> None:
+        self.add({"op": operation, "after": after, "source": {}}, {"id": key}, None, partition, *headers)
+
+    def insert(self, key: int, text: str) -> None:
+        self._event("c", {"id": key, "text": text}, key, 0)
+
+    def leave(self, old: int, new: int) -> None:
+        self._event("d", None, old, 0, Header("__debezium.newkey", {"id": new}))
+
+    def arrive(self, old: int, new: int) -> None:
+        row = {"id": new, "text": "__debezium_unavailable_value"}
+        self._event("c", row, new, 1, Header("__debezium.oldkey", {"id": old}))
+
+
+def test_a_moved_row_that_is_no_longer_kept_is_rejected(tmp_path: Path) -> None:
+    topic = MovingRows()
+    for key in range(18):
+        topic.insert(key, f"text {key}")
+        topic.leave(key, 100 + key)
+        topic.arrive(key, 100 + key)
+    rejected = sync(topic, tmp_path, upsert=True)
+    assert [offset for offset, error in rejected if "REPLICA IDENTITY FULL" in error] == [0, 1]
+    assert sync(topic, tmp_path, upsert=True) == []
+    assert read(tmp_path) == [{"id": 100 + key, "text": f"text {key}"} for key in range(2, 18)]
+
+
+def test_a_kept_row_is_not_taken_for_a_later_row_of_its_key(tmp_path: Path) -> None:
+    topic = MovingRows()
+    topic.insert(1, "first")
+    topic.leave(1, 2)
+    topic.insert(1, "second")
+    topic.arrive(1, 2)
+    topic.arrive(1, 3)
+    with Writer(topic, DirectoryStore(tmp_path), upsert=True) as writer:
+        writer.sync()
+        topic.leave(1, 3)
+        writer.finish()
+    assert read(tmp_path) == [{"id": 2, "text": "first"}, {"id": 3, "text": "second"}]

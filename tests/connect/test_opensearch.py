@@ -10,6 +10,7 @@ import pytest
 from ottla.connect.api import INT64, ConnectError, DataError, SinkRecord, TopicPartition
 from ottla.connect.connectors.changes.types import named
 from ottla.connect.connectors.opensearch.bulk import action, document, document_id, outcome, without_fields
+from ottla.connect.connectors.opensearch.keyed import Earlier
 from ottla.connect.connectors.opensearch.versions import Versions
 from ottla.connect.plugins import find
 from ottla.connect.validation import errors_of, validate
@@ -130,3 +131,18 @@ def test_times_beyond_the_clock_and_the_calendar() -> None:
     assert document(-100 * 3_600_000_000, named(INT64, "time.MicroTime")) == "-100:00:00.000000"
     with pytest.raises(DataError):
         document(2**62, named(INT64, "time.Timestamp"))
+
+
+def test_a_moved_document_is_kept_only_for_its_new_key_and_only_the_last_hundred() -> None:
+    def leave(old: str, new: str) -> None:
+        earlier.documents["i", old] = {"text": f"{old} to {new}"}
+        earlier.on_written(("i", old), None, [("i", new)])
+
+    earlier = Earlier()
+    for number in range(101):
+        leave(str(number), "new")
+    assert earlier.values(["text"], [("i", "1"), ("i", "new")]) == {"text": "1 to new"}
+    with pytest.raises(DataError, match="REPLICA IDENTITY FULL"):
+        earlier.values(["text"], [("i", "0"), ("i", "new")])
+    earlier.on_written(("i", "1"), {"text": "another row"}, [])
+    assert earlier.values(["text"], [("i", "1"), ("i", "other")]) == {"text": "another row"}

@@ -20,7 +20,7 @@ from pyiceberg.table import StaticTable
 
 from ottla._objects.directory import DirectoryStore
 from ottla._objects.store import StoreError
-from ottla.connect.api import Position, RetriableError, Schema, SinkRecord, TopicPartition
+from ottla.connect.api import Header, Position, RetriableError, Schema, SinkRecord, TopicPartition
 from ottla.connect.connectors.iceberg.config import IcebergConfig
 from ottla.connect.connectors.iceberg.task import IcebergTask
 from ottla.connect.runtime.sink import Context
@@ -73,20 +73,23 @@ class Record(NamedTuple):
     key: bytes | None
     value: Any
     schema: Schema | None = None
-    headers: tuple[()] = ()
+    headers: tuple[Header, ...] = ()
 
 
 @dataclass
 class Topic:
     partitions: list[list[Record]] = field(default_factory=lambda: [[], []])
 
-    def add(self, value: Any, key: Any = None, schema: Schema | None = None, partition: int = 0) -> None:
-        self.partitions[partition].append(Record(partition, len(self.partitions[partition]), key, value, schema))
+    def add(
+        self, value: Any, key: Any = None, schema: Schema | None = None, partition: int = 0, *headers: Header
+    ) -> None:
+        log = self.partitions[partition]
+        log.append(Record(partition, len(log), key, value, schema, headers))
 
-    def add_random(self, chance: random.Random, count: int) -> None:
+    def add_random(self, chance: random.Random, count: int, keys: int = 12) -> None:
         """Add values and tombstones of a few keys. A column appears after 12 records, and `n` turns double after 25."""
         for _ in range(count):
-            key, number = chance.randrange(12), sum(map(len, self.partitions))
+            key, number = chance.randrange(keys), sum(map(len, self.partitions))
             value = {"n": number + 0.5 if number > 25 else number} | ({"s": f"é{number}"} if number > 12 else {})
             self.add(None if number and chance.random() < 0.2 else value, b"%d" % key, partition=key % 2)
 
@@ -184,7 +187,8 @@ class Writer:
                     value_schema=r.schema,
                     offset=r.offset,
                     original_partition=r.partition,
-                    consumed=r,
+                    headers=r.headers,
+                    consumed=r._replace(headers=()),
                     **place,
                 )
                 for r in read

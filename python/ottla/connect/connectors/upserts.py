@@ -75,7 +75,16 @@ def is_moved_away(record: SinkRecord) -> bool:
 
 def old_keys(record: SinkRecord) -> list[Any]:
     """Return the possible forms of a row's previous key, if the record changes the key. A header has no schema."""
-    found = [header.value for header in record.headers if header.key == OLD_KEY]
+    return _keys_in(record, OLD_KEY)
+
+
+def new_keys(record: SinkRecord) -> list[Any]:
+    """Like `old_keys`, for the next key of a row that a deletion moves away."""
+    return _keys_in(record, NEW_KEY)
+
+
+def _keys_in(record: SinkRecord, name: str) -> list[Any]:
+    found = [header.value for header in record.headers if header.key == name]
     for text in [key for key in found if isinstance(key, bytes | str)]:
         with suppress(ValueError, RecursionError):
             found.append(json.loads(text))

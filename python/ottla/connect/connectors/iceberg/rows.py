@@ -5,7 +5,7 @@ from __future__ import annotations
 from bisect import bisect_left
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from functools import reduce
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, TypeAlias
 
 import pyarrow as pa
 import pyarrow.compute as pc
@@ -29,6 +29,8 @@ TIMESTAMP_MS_MAX: Final = 253_402_300_799_999
 """The end of the year 9999. A later or negative record timestamp becomes null."""
 VERSION_NAMES: Final = (KEY, "_kafka_partition", "_kafka_timestamp")
 IS_EMPTY: Final = Field("_kafka_is_empty", Type("boolean", nullable=True))
+Move: TypeAlias = tuple[bytes, bytes | None]
+"""A row's old key and its new key."""
 
 
 class Rows(NamedTuple):
@@ -70,6 +72,11 @@ def key_of(record: SinkRecord) -> bytes | None:
 def old_keys(record: SinkRecord) -> list[bytes]:
     """Return the possible identities of a row's previous key, if the record changes the key."""
     return list(map(identity, upserts.old_keys(record))) if record.headers else []
+
+
+def new_keys(record: SinkRecord) -> list[bytes]:
+    """Like `old_keys`, for the next key of a row that a deletion moves away."""
+    return list(map(identity, upserts.new_keys(record)))
 
 
 def is_event(names: Any) -> bool:
@@ -168,14 +175,14 @@ def _part(changes: Sequence[Change], positions: Sequence[int], upsert: bool) -> 
     return part if upsert or first.schema is None else marked(part)
 
 
-def with_earlier_values(batch: Any, changes: Sequence[Change], earlier: Any, moved: Mapping[bytes, Any]) -> Any:
+def with_earlier_values(batch: Any, changes: Sequence[Change], earlier: Any, moved: Mapping[Move, Any]) -> Any:
     """Fill in the values that changes omit, from earlier changes of their keys or else from `earlier`.
 
     Args:
         batch: The rows of the changes.
         changes: The changes, in order.
         earlier: A table with `KEY` and the omitted columns, for the keys that had a row before these changes.
-        moved: By old key, such a table for each row that a change of its key has deleted.
+        moved: Such a table for each row that a change of its key has deleted. A later row may have its old key.
 
     Raises:
         DataError: There is no earlier value.
@@ -186,7 +193,7 @@ def with_earlier_values(batch: Any, changes: Sequence[Change], earlier: Any, mov
     sources = {name: list(range(len(batch) + len(earlier))) for name in earlier.schema.names if name != KEY}
     for at, change in enumerate(changes):
         if change.omitted:
-            old = [gone.get(key, last.get(key)) for key in old_keys(change.record)]
+            old = [gone.get((key, change.key), last.get(key)) for key in old_keys(change.record)]
             if (source := next((found for found in old if found is not None), last.get(change.key))) is None:
                 raise DataError(
                     f"the change event leaves out {', '.join(change.omitted)}, and the table has no row with its key: "

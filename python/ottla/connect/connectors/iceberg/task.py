@@ -88,7 +88,8 @@ class IcebergTask(TopicSinkTask[IcebergConfig]):
         """A replay of dead letters never calls `advance`, and cannot seek."""
         self._handled: set[int] = set()
         """The ids of the records that a retry of `put` must skip."""
-        self._moved: dict[bytes, Rows] = {}
+        self._moved: dict[bytes, tuple[Rows, list[bytes]]] = {}
+        """By old key, a row that a change of its key has deleted, and the forms of its new key."""
         """By old key, the rows that a change of their key has deleted, until the event with the new key arrives."""
         self._is_full = False
         """Whether `_put` needs a `flush` to go on: rows can take far more space than records, or the table is stale."""
@@ -235,7 +236,7 @@ class IcebergTask(TopicSinkTask[IcebergConfig]):
                     self._truncate(record)
                     continue
                 if is_moved and change.key is not None:
-                    self._keep_moved(change.key)
+                    self._keep_moved(change.key, rows.new_keys(record))
                 changes = [change]
             except DataError as error:
                 if not self._add(changes) or not self._reject(record, error):
@@ -279,7 +280,8 @@ class IcebergTask(TopicSinkTask[IcebergConfig]):
         if omitting := [change for change in changes if change.omitted]:
             part = layout.part({name for change in omitting for name in change.omitted})
             keys = {key for change in omitting for key in (change.key or b"", *rows.old_keys(change.record))}
-            moved = {key: _table([row], part) for key, row in self._moved.items() if key in keys}
+            kept = (each for each in self._moved.items() if each[0] in keys)
+            moved: dict[rows.Move, Any] = {(old, new): _table([row], part) for old, (row, news) in kept for new in news}
             batch = rows.with_earlier_values(batch, changes, self._rows(keys, part), moved)
         self._layout, deletions = layout, [change.row is None for change in changes]
         self._buffer.add(Rows(batch, layout), deletions if self.config.upsert else None)
@@ -302,10 +304,10 @@ class IcebergTask(TopicSinkTask[IcebergConfig]):
             self._lossy, problem = [*self._lossy[-9:], layout.row], f": {error}"
         raise DataError(f"{', '.join(changed)} would need a type that cannot hold the earlier values exactly{problem}")
 
-    def _keep_moved(self, key: bytes) -> None:
+    def _keep_moved(self, key: bytes, new_keys: list[bytes]) -> None:
         for batch in self._rows([key], self._layout).to_batches():
             self._moved.pop(key, None)
-            self._moved[key] = Rows(batch, self._layout)
+            self._moved[key] = Rows(batch, self._layout), new_keys
         if len(self._moved) > MOVED_ROWS_MAX:
             del self._moved[next(iter(self._moved))]
 

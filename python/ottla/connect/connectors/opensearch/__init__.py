@@ -185,7 +185,7 @@ class OpenSearchTask(SinkTask[OpenSearchConfig]):
             if is_partial or (kept := self._earlier.values(omitted, places)) is None:
                 return action(record, "update", index, name, source)
             source |= kept
-        self._earlier.on_written(record, (index, name), source)
+        self._earlier.on_written((index, name), source, ids.destinations(record))
         if self.config.write_method == "upsert":
             return action(record, "delete" if source is None else "update", index, name, source)
         version = self._versions.of(record, self.context.topic_ids, now_ms)

@@ -10,7 +10,7 @@ from typing import Any, Final
 from ottla.connect.api import ConnectError, DataError, SinkRecord
 from ottla.connect.connectors.opensearch.bulk import document_id
 from ottla.connect.connectors.opensearch.cluster import Cluster
-from ottla.connect.connectors.upserts import KeyFields, is_moved_away, old_keys
+from ottla.connect.connectors.upserts import KeyFields, new_keys, old_keys
 
 MOVED_MAX: Final = 100
 Place = tuple[str, str]
@@ -46,8 +46,15 @@ class Ids:
 
     def candidates(self, record: SinkRecord) -> list[Place]:
         """Return where the record's row may have been before it, with the record's own place last."""
+        return self._places((*old_keys(record), record.key), record)
+
+    def destinations(self, record: SinkRecord) -> list[Place]:
+        """Return where the row may be next, if the record moves it away."""
+        return self._places(new_keys(record), record) if record.headers else []
+
+    def _places(self, keys: Sequence[Any], record: SinkRecord) -> list[Place]:
         places = []
-        for key in (*old_keys(record), record.key):
+        for key in keys:
             with suppress(DataError):
                 places.append((self._index, self.of(key, record)))
         return places
@@ -59,11 +66,12 @@ class Earlier:
     def __init__(self) -> None:
         self.documents: dict[Place, Any] = {}
         """Those that the current batch needs or has written."""
-        self._moved: dict[Place, Any] = {}
+        self._moved: dict[Place, dict[Place, Any]] = {}
+        """By old and new place, because a later row may have the old one."""
 
     def values(self, names: Sequence[str], places: Sequence[Place]) -> dict[str, Any] | None:
         """Return fields of the document at the first of the `Ids.candidates` that has one."""
-        found = [self._moved.get(place) or self.documents.get(place) for place in places[:-1]]
+        found = [self._moved.get(place, {}).get(places[-1]) or self.documents.get(place) for place in places[:-1]]
         if (document := next(filter(None, found), self.documents.get(places[-1]))) is not None:
             return {name: document.get(name) for name in names}
         if found:
@@ -73,9 +81,10 @@ class Earlier:
             )
         return None
 
-    def on_written(self, record: SinkRecord, place: Place, document: Any) -> None:
+    def on_written(self, place: Place, document: Any, destinations: Sequence[Place]) -> None:
         before, self.documents[place] = self.documents.get(place), document
-        if before is not None and document is None and is_moved_away(record):
-            self._moved[place] = before
+        if before is not None and document is None and destinations:
+            self._moved.pop(place, None)
+            self._moved[place] = dict.fromkeys(destinations, before)
             if len(self._moved) > MOVED_MAX:
                 del self._moved[next(iter(self._moved))]
