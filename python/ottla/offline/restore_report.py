@@ -26,7 +26,9 @@ from ottla.broker.transactions.core import records as transaction_records
 from ottla.broker.transactions.core.transaction import IDLE_STATES, TopicPartition, Transaction
 
 _STREAMS_TOPIC: Final = re.compile(r".+-(changelog|repartition)")
-_ACTIVE_TOPIC: Final = re.compile(r"status-topic-(.+):connector-(.+)")
+_ACTIVE_TOPIC: Final = re.compile(r"status-topic-([^:]+):connector-(.+)")
+_KEY_TYPES: Final = ("SCHEMA", "NOOP", "CONFIG", "MODE", "CONTEXT", "DELETE_SUBJECT", "CLEAR_SUBJECT")
+"""The types of the keys in a registry's topic."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -93,6 +95,13 @@ class Restored:
     """Counted per partition. A dry run leaves this 0."""
 
 
+def _member(data: bytes, name: str) -> object:
+    """Return a member of a JSON object, or None for any other data. Clients write these topics."""
+    with suppress(ValueError, KeyError, TypeError, RecursionError):
+        return json.loads(data)[name]
+    return None
+
+
 class ServiceState:
     """What the backed-up topics say about groups, transactions, schemas and connectors."""
 
@@ -127,10 +136,10 @@ class ServiceState:
     def note_schema_ids(self, topic: str, batches: bytes) -> None:
         for batch in () if is_internal(topic) else decode_batches(batches):
             for _, _, key, value, _ in batch.records:
-                if key and b'"keytype"' in key:
-                    self.schema_ids.setdefault(topic, 0)
-                    with suppress(ValueError, KeyError, TypeError):
-                        self.schema_ids[topic] = max(self.schema_ids[topic], int(json.loads(value or b"")["id"]))
+                if key and b'"keytype"' in key and _member(key, "keytype") in _KEY_TYPES:
+                    found = _member(value or b"", "id")
+                    schema_id = found if isinstance(found, int) and found < 2**31 else 0
+                    self.schema_ids[topic] = max(self.schema_ids.get(topic, 0), schema_id)
 
     def end(self, at: TopicPartition, producer_id: int, *, is_commit: bool) -> None:
         pending = self._pending.pop((at, producer_id), {})

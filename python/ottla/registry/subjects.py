@@ -81,7 +81,7 @@ class Subjects:
             fields = json.loads(key or b"")
             content = None if value is None else json.loads(value)
             self._apply(fields["keytype"], fields, content)
-        except (ValueError, KeyError, TypeError, AttributeError, RecursionError) as error:
+        except (ValueError, KeyError, TypeError, AttributeError, OverflowError, RecursionError) as error:
             self.warnings.append(f"skipped an invalid record of the schemas topic: {error!r}, key {key!r}")
 
     def _apply(self, keytype: str, key: dict[str, Any], value: dict[str, Any] | None) -> None:
