@@ -73,6 +73,21 @@ def test_a_json_envelope_may_not_multiply_its_fields() -> None:
         converter.from_bytes("t", json.dumps({"schema": schema, "payload": [{}] * 3000}).encode())
 
 
+@pytest.mark.parametrize("shape", ["name", "default", "element"])
+def test_a_json_envelope_may_not_multiply_a_name_or_a_default(shape: str) -> None:
+    text = {"type": "string", "optional": True} | ({} if shape == "name" else {"default": "x" * 100_000})
+    field = {"field": "x" * 100_000 if shape == "name" else "a", **text}
+    items, element = (text, None) if shape == "element" else ({"type": "struct", "fields": [field]}, {})
+
+    def read(count: int) -> Any:
+        envelope = {"schema": {"type": "array", "items": items}, "payload": [element] * count}
+        return JsonConverter(JsonConfig()).from_bytes("t", json.dumps(envelope).encode())[1]
+
+    assert len(read(200)) == 200
+    with pytest.raises(DataError, match="may expand"):
+        read(10_000)
+
+
 def test_a_decimal_has_a_size_limit() -> None:
     with pytest.raises(DataError, match="at most"):
         decimal_of(bytes(DECIMAL_BYTES_MAX + 1), 0)

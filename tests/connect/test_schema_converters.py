@@ -202,6 +202,37 @@ def test_microseconds_stay_a_timestamp(registry: list[dict[str, Any]]) -> None:
     assert write_json(value) == b'{"at":0.005}'
 
 
+LONG_SYMBOL = {"type": "enum", "name": "E", "symbols": ["s" * 100_000]}
+
+
+@pytest.mark.parametrize(
+    ("items", "element"),
+    [
+        (LONG_SYMBOL, b"\0"),
+        (["int", "string", LONG_SYMBOL], b"\4\0"),
+        (["null", record("Item", **{"n" * 100_000: "int"})], b"\2\0"),
+        (record("Node", symbol=LONG_SYMBOL, next=["null", "Node"]), b"\0\2\0\0"),
+    ],
+    ids=["symbol", "branch", "name", "recursion"],
+)
+def test_an_avro_value_may_not_expand_beyond_the_limit(registry: list[Any], items: Any, element: bytes) -> None:
+    registry.append({"schema": json.dumps(record("Row", parts={"type": "array", "items": items}))})
+    converter = AvroConverter(CONFIG)
+    assert len(converter.from_bytes("t", with_id(0, b"\4" + element * 2 + b"\0"))[1]["parts"]) == 2
+    with pytest.raises(DataError, match=r"the field 'parts.*' expands to more than 67108864 bytes"):
+        converter.from_bytes("t", with_id(0, b"\xd0\x0f" + element * 1000 + b"\0"))
+
+
+def test_missing_fields_of_json_may_not_expand_beyond_the_limit(registry: list[dict[str, Any]]) -> None:
+    item = {"type": "object", "properties": {f"field_{number:030}": {"type": "integer"} for number in range(200)}}
+    schema = {"type": "object", "properties": {"parts": {"type": "array", "items": item}}}
+    registry.append({"schemaType": "JSON", "schema": json.dumps(schema)})
+    converter = JsonSchemaConverter(CONFIG)
+    assert len(converter.from_bytes("t", with_id(0, b'{"parts":[{}]}'))[1]["parts"][0]) == 200
+    with pytest.raises(DataError, match="the field 'parts' expands to more than"):
+        converter.from_bytes("t", with_id(0, json.dumps({"parts": [{}] * 10_000}).encode()))
+
+
 def test_a_union_keeps_its_branch(registry: list[dict[str, Any]]) -> None:
     union = [record("bank.Deposit", amount="int"), record("bank.Withdrawal", amount="int")]
     schema, value = read_by_all(registry, record("Entry", what=union), b"\x02\x0a")

@@ -13,11 +13,13 @@ from ottla._common.extras import MissingExtra
 from ottla._common.fast_json import loads
 from ottla._config.definition import ConfigError
 from ottla._http.credentials import Credentials
+from ottla._schemas.cells import Budget
 from ottla._schemas.client import run
 from ottla._schemas.codec import FORMAT_NAMES, Codec
 from ottla._schemas.core import Operation, Registry, RequestRejected, url_problem
 from ottla._schemas.framing import SchemaId, split_id, with_id
 from ottla._schemas.lookup import CACHED_MAX, codec_of
+from ottla._schemas.sizes import Spend, size_check
 from ottla._schemas.subjects import subject_for
 from ottla._schemas.types import ANY
 from ottla._schemas.values import from_text, same
@@ -197,11 +199,14 @@ class SchemaConverter:
         elif is_json and self.schema_type:  # as in Confluent's converter, only the types are checked
             decode = partial(from_text, type_=ANY) if codec.has_connect_types else loads
         forms: dict[str, tuple[Schema | None, Callable[[Any], Any] | None]] = {}  # Protobuf has several messages
+        checks: dict[str, Spend | None] = {}
 
         def read(payload: bytes) -> tuple[Schema | None, Any]:
             value, type_ = decode(payload), codec.type_of(payload)
             if type_.name not in forms:
-                forms[type_.name] = connect_form(type_, is_json=is_json)
+                forms[type_.name], checks[type_.name] = connect_form(type_, is_json=is_json), size_check(type_)
+            if (check := checks[type_.name]) is not None:
+                check(value, Budget())
             schema, convert = forms[type_.name]
             return schema, value if convert is None else convert(value)
 

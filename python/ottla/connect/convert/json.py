@@ -98,24 +98,33 @@ class JsonConfig:
 
 _SMALL_BYTES_MAX: Final = 4096
 _FIELDS_MAX: Final = 5_000_000
+_FIELD_BYTES: Final = 64
+"""A name or a default counts as one more field for each such part of it."""
 
 
-def _widest(schema: Schema | None) -> int:
-    """Return the largest number of fields in any struct of a schema."""
+def _widest(schema: Schema | None) -> tuple[int, int]:
+    """Return the most fields that an object can expand to under a schema, and the most that a null element can."""
     if schema is None:
-        return 0
-    inner = (schema.key, schema.element, *(field.schema for field in schema.fields))
-    return max(len(schema.fields), *map(_widest, inner))
+        return 0, 0
+    of_object = sum(1 + (len(field.name) + _default_bytes(field.schema)) // _FIELD_BYTES for field in schema.fields)
+    of_null = max(_default_bytes(schema.key), _default_bytes(schema.element)) // _FIELD_BYTES
+    inner = list(map(_widest, (schema.key, schema.element, *(field.schema for field in schema.fields))))
+    return max(of_object, *(each[0] for each in inner)), max(of_null, *(each[1] for each in inner))
+
+
+def _default_bytes(schema: Schema | None) -> int:
+    return 0 if schema is None or schema.default is None else len(repr(schema.default))
 
 
 def _check_expansion(schema: Schema | None, data: bytes, start: int) -> None:
     """Raise `DataError` if a payload could yield too many fields: `{}` yields all those of its struct."""
     if (
         len(data) > _SMALL_BYTES_MAX
-        and (objects := data.count(b"{", start)) > 100
-        and objects * _widest(schema) > _FIELDS_MAX
+        and (objects := data.count(b"{", start)) + (nulls := data.count(b"null", start)) > 100
     ):
-        raise DataError(f"the value's {objects} objects may expand to more than {_FIELDS_MAX} fields under its schema")
+        of_object, of_null = _widest(schema)
+        if objects * of_object + nulls * of_null > _FIELDS_MAX:
+            raise DataError(f"the value may expand to more than {_FIELDS_MAX} fields under its schema")
 
 
 class JsonConverter:
