@@ -7,6 +7,7 @@ import json
 import select
 import sys
 from collections.abc import Callable
+from functools import partial
 from typing import TYPE_CHECKING, Annotated, Any, Literal
 
 import anyio
@@ -40,6 +41,8 @@ app = typer.Typer(add_completion=False)
 WAITING_NOTICE = "Waiting for new records; --from-beginning shows old ones, too. Ctrl-C ends."
 POLL_MS = 200
 RECORDS_PER_POLL = 500
+HELD_BYTES_MAX = 64 << 10
+"""What a decoded key or value may hold until it is printed, beyond 16 times its size in the topic."""
 REPORT_AFTER_MS = 2_000
 """The time for which a broker or topic may be unavailable before that is reported."""
 
@@ -148,19 +151,28 @@ def _deserializers(schemas: Schemas, topic: str, *, keys: bool) -> dict[str, Any
 
     subject = subject_for(topic)
 
-    @taking_ids
     def of_value(data: bytes) -> bytes:
         if not is_framed(data) and not schemas.cached((subject,), lambda: schemas.latest_id(subject) is not None):
             return data
         value = schemas.shown(data)
         return value.encode(errors="replace") if isinstance(value, str) else _Json(to_json(value))
 
-    @taking_ids
     def of_key(data: bytes) -> bytes:
         text = schemas.key_text(data)
         return data if text is data else text if isinstance(schemas.read(data), str) else _Json(text)
 
-    return {"value_deserializer": of_value, "key_deserializer": of_key if keys else None}
+    return {"value_deserializer": _bounded(of_value), "key_deserializer": _bounded(of_key) if keys else None}
+
+
+def _bounded(decode: Callable[[bytes], bytes]) -> Callable[[bytes], object]:
+    """A poll holds many records. One that expands greatly is only checked, and decoded again when it is printed."""
+
+    @taking_ids
+    def checked(data: bytes) -> object:
+        text = decode(data)
+        return text if len(text) <= HELD_BYTES_MAX + 16 * len(data) else partial(decode, data)
+
+    return checked
 
 
 async def _read(
@@ -233,6 +245,8 @@ async def _start(consumer: Consumer, topic: str, group: str | None, partition: i
 
 
 def _line(record: ConsumerRecord, *, keys: bool, as_json: bool) -> bytes:
+    if type(record.key) is partial or type(record.value) is partial:
+        record = record.decoded(*(part() if isinstance(part, partial) else part for part in (record.key, record.value)))
     if not as_json:
         value = b"" if record.value is None else record.value
         return (b"" if record.key is None else record.key) + b"\t" + value if keys else value

@@ -20,7 +20,7 @@ from ottla._common import fast_json
 from ottla._native import ConsumerRecord, RecordSlice
 from ottla._schemas.arrow import arrow_type, type_of_arrow, values_of
 from ottla._schemas.batches import by_schema, decode, exact_json, gathered, with_ids, writer_types
-from ottla._schemas.cells import TooLarge
+from ottla._schemas.cells import Budget, TooLarge
 from ottla._schemas.framing import SchemaId, is_framed, split_id
 from ottla._schemas.inference import inferred
 from ottla._schemas.json_types import type_of_envelope
@@ -30,7 +30,7 @@ from ottla._schemas.pending import RegistryUnavailable
 from ottla._schemas.resolution import branch_for, branches_of, has_columns, merged, row_type
 from ottla._schemas.subjects import subject_for
 from ottla._schemas.types import ANY, NODES_MAX, NULL, Type
-from ottla._schemas.values import to_text, width_of
+from ottla._schemas.values import EXPANDED_BYTES_MAX, to_text, width_of
 from ottla.client._consumer.arrow import record_batch
 from ottla.client._consumer.decoding import DecodeError, OnDecodeError, dead_letter_headers
 
@@ -274,20 +274,25 @@ class Rows:
         with suppress(pa.ArrowInvalid):
             if not any(pc.starts_with(keys, start).true_count for start in ("\0", "\1", '{"schema"')):
                 return keys.cast(pa.string())
-        distinct, parts = pc.unique(keys).drop_null(), []
+        distinct, parts, budget = pc.unique(keys).drop_null(), [], Budget(2 * EXPANDED_BYTES_MAX + 16 * keys.nbytes)
         for schema_id, positions, payloads in (
             by_schema(distinct) if self._may_have_ids(distinct) else [(None, None, distinct)]
         ):
             whole = distinct if positions is None else distinct.take(positions)
-            texts = self._key_texts(schema_id, payloads, whole)
-            parts.append((positions, pa.array([text.decode(errors="backslashreplace") for text in texts], pa.string())))
-        return gathered(parts, len(distinct), pa.string()).take(pc.index_in(keys, distinct))
+            texts = []
+            for text in self._key_texts(schema_id, payloads, whole):
+                budget.spend(len(text))
+                texts.append(text.decode(errors="backslashreplace"))
+            parts.append((positions, pa.array(texts, pa.string())))
+        column, indexes = gathered(parts, len(distinct), pa.string()), pc.index_in(keys, distinct)
+        budget.spend(max(0, (pc.sum(pc.binary_length(column).take(indexes)).as_py() or 0) - column.nbytes))  # repeats
+        return column.take(indexes)
 
     def _may_have_ids(self, keys: Any) -> bool:
         """Binary numbers also begin with zeros, and then look like any number of schema ids."""
         return self._schemas is not None and pc.count_distinct(pc.binary_slice(keys, 0, 5)).as_py() <= SCHEMAS_MAX
 
-    def _key_texts(self, schema_id: SchemaId | None, payloads: Any, keys: Any) -> list[bytes]:
+    def _key_texts(self, schema_id: SchemaId | None, payloads: Any, keys: Any) -> Iterable[bytes]:
         """A key with a schema is JSON with the values of its columns. One that cannot be decoded stays as it is."""
         first = keys[0].as_py()
         with suppress(ValueError):
@@ -299,10 +304,10 @@ class Rows:
             if schema_id is None and (schemas := set(map(_schema_of, keys.to_pylist()))) != {None}:
                 (reader,) = map(_envelope_type, filter(None, schemas))
                 return _texts(_decode_envelopes(keys, reader), reader)
-            return [key if self._schemas is None else self._schemas.key_text(key) for key in keys.to_pylist()]
+            return (key if self._schemas is None else self._schemas.key_text(key) for key in keys.to_pylist())
         if half := len(keys) // 2:
             halves = (slice(half), slice(half, None))
-            return [text for part in halves for text in self._key_texts(schema_id, payloads[part], keys[part])]
+            return (text for part in halves for text in self._key_texts(schema_id, payloads[part], keys[part]))
         return [first if self._schemas is None else self._schemas.key_text(first)]
 
     def _unavailable(self, batch: Any, error: Exception) -> RegistryUnavailable:
