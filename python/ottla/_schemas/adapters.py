@@ -12,8 +12,9 @@ from typing import Any, Final
 
 import msgspec
 
-from ottla._schemas.logical import LOGICAL, logical_type, moment_of, reader_of
+from ottla._schemas.logical import LOGICAL, NANOSECONDS, logical_type, moment_of, reader_of
 from ottla._schemas.models import DURATION, Model
+from ottla._schemas.resolution import short_name
 from ottla._schemas.types import NUMBERS, TIMES, US, Field, Type
 from ottla._schemas.values import Branch, Convert, Mismatch
 
@@ -116,6 +117,8 @@ class _Adapters:
         """Adapt the branches that a value tells apart: records by name, and others by their Python type."""
         records = [part for part in written.parts if part.kind in ("record", "recursion")]
         named = {part.name: convert for part in records if (convert := self.of(part, wanted))}
+        if self._format == "AVRO" and any(_is_named(wanted, part) for part in records):  # the class has its names
+            named |= {p.name: fail for p in records if not _is_named(wanted, p) and (fail := self._unknown(p, wanted))}
         kinds = {"array": list, "map": dict, "record": dict, "bytes": bytes, "string": str, "int": int, "long": int}
         classes = [kinds.get(part.kind) for part in written.parts]
         others = {
@@ -134,8 +137,11 @@ class _Adapters:
         records = [part for part in wanted.parts if part.kind in ("record", "recursion")]
         if written.kind == "record" and logical_type(written) is written:
             same = [part for part in records if part.name == written.name.rpartition(".")[2]]
-            if len(records) == 1 or not same:
-                return self.of(written, records[0]) if len(records) == 1 else None
+            if len(records) == 1:
+                return self.of(written, records[0])
+            if not same:
+                alike = [part for part in records if _field_names(part) == _field_names(written)]
+                return self._unknown(written, wanted) if len(alike) > 1 and self._format != "JSON" else None
             has_tag = any(len(field.type.symbols) == 1 for field in same[0].fields)
             return _then(self.of(written, same[0]), None if has_tag else self._model.validator_of(same[0]))
         for kind in (logical_type(written).kind, "timestamp" * (logical_type(written).kind == "local-timestamp")):
@@ -143,8 +149,23 @@ class _Adapters:
                 return self.of(written, same[0])
         return None
 
+    def _unknown(self, written: Type, wanted: Type) -> Convert | None:
+        """Reject a record that validation would take for another class, unless a tag or a dict can decide."""
+        parts = wanted.parts if wanted.kind == "union" else (wanted,)
+        parts = tuple(self._wanted.get(part.name, part) if part.kind == "recursion" else part for part in parts)
+        tags = {field.name for part in parts for field in part.fields if len(field.type.symbols) == 1}
+        written = self._written.get(written.name, written) if written.kind == "recursion" else written
+        if tags & _field_names(written) or any(part.kind == "map" for part in parts):
+            return None
+        names = " or ".join(part.name for part in parts if part.fields)
+
+        def reject(_: Any) -> Any:
+            raise Mismatch(f"is a {written.name}, and the class takes only {names}")
+
+        return reject
+
     def _scalar(self, written: Type, wanted: Type) -> Convert | None:
-        meant, logical = logical_type(written), LOGICAL.get(written.connect_name)
+        meant, logical = logical_type(written), LOGICAL.get(written.connect_name) or NANOSECONDS.get(written.logical)
         if wanted.connect_name == DURATION and written.kind in ("int", "long"):  # a bare number would be seconds
             unit_ns = _DURATION_UNITS_NS.get(written.connect_name) or (meant.kind == "time" and meant.unit_ns)
             return (lambda number: timedelta(microseconds=number * unit_ns // US)) if unit_ns else None
@@ -160,6 +181,15 @@ class _Adapters:
         if meant.kind == "decimal" and wanted.kind in ("decimal", "double", "long"):
             return _then(reader_of(logical, meant.scale), _CASTS.get((meant.kind, wanted.kind)))
         return None
+
+
+def _is_named(wanted: Type, record: Type) -> bool:
+    """Return whether a type, or one of its branches, has the name of a record."""
+    return any(part.name == short_name(record.name) for part in (wanted.parts if wanted.kind == "union" else (wanted,)))
+
+
+def _field_names(record: Type) -> set[str]:
+    return {field.name for field in record.fields}
 
 
 def _renamed(written: Type, wanted: Type, registered: Numbers) -> dict[str, Field]:
