@@ -83,9 +83,10 @@ class ProtobufCodec(Codec):
         except KeyError:
             return {}
 
-    def named_reader(self, message: str) -> Read:
-        """Like `message_reader`, by the full name of a message. May raise `KeyError`."""
-        return reader_of("PROTOBUF", Reading().message(self._pool.FindMessageTypeByName(message)))
+    def reader_for(self, written: Any) -> Read:
+        """Like `message_reader`, for the descriptor of another version of a message. May raise `KeyError`."""
+        own = self._pool.FindMessageTypeByName(written.full_name)
+        return reader_of("PROTOBUF", Reading(written.file.pool).message(own))
 
     def message_reader(self, path: tuple[int, ...]) -> Read:
         """Return the reader for the messages of one type, without their position."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from contextlib import suppress
 from functools import partial
 from sys import intern
 from typing import Any, Final
@@ -34,6 +35,7 @@ _SCALARS: Final[Mapping[int, tuple[str, Any]]] = {
     _FIELD.TYPE_UINT32: ("unsigned-int", "plain"),
     _FIELD.TYPE_UINT64: ("unsigned-long", "plain"),
 }
+_INTEGERS: Final = {type_ for type_, (kind, _) in _SCALARS.items() if kind.endswith(("int", "long"))}
 _LOGICAL: Final = {name: kind for kind, name in MESSAGES.items()}
 
 
@@ -79,9 +81,15 @@ def _by_number(message: Any) -> list[Any]:
 
 
 class Reading:
-    """Derives the nodes for reading."""
+    """Derives the nodes for reading.
 
-    def __init__(self) -> None:
+    Args:
+        written: The writer's descriptor pool, if it has another version. An integer is read as its writer's type, since
+            Protobuf's own rule would truncate one that was widened.
+    """
+
+    def __init__(self, written: Any = None) -> None:
+        self._written = written
         self._known: dict[str, Node] = {}
         self._queue: list[tuple[Node, Any]] = []
 
@@ -107,11 +115,20 @@ class Reading:
                 self._known[enum.full_name] = Node("enum", parts, encoding="closed" if enum.is_closed else "plain")
             return self._known[enum.full_name]
         if field.message_type is None:
-            return Node(_SCALARS[field.type][0], encoding=_SCALARS[field.type][1])
+            kind, encoding = _SCALARS[self._stored_type(field)]
+            return Node(kind, encoding=encoding)
         if (name := field.message_type.full_name) in _LOGICAL:
             return Node(_LOGICAL[name])
         node = self._declared(field.message_type)
         return calling(functions[0], node) if (functions := _unwrapping(name)) else node
+
+    def _stored_type(self, field: Any) -> int:
+        found = field
+        if self._written is not None and field.type in _INTEGERS:
+            with suppress(KeyError):
+                message = self._written.FindMessageTypeByName(field.containing_type.full_name)
+                found = message.fields_by_number[field.number]
+        return int(found.type if found.type in _INTEGERS else field.type)
 
 
 class Writing:

@@ -138,7 +138,7 @@ def _plain_reader(schemas: Schemas, text: str | None, id_: SchemaId, path: tuple
     read = codec.message_reader(path) if path else codec.read
     own: list[Any] = schemas.related(id_, text) if path and text else []  # only a registry can parse the text
     with suppress(IndexError, KeyError):
-        read = own[0].named_reader(codec.message_type(path).full_name)
+        read = own[0].reader_for(codec.message_type(path))
     return lambda data: read(data, start)
 
 
