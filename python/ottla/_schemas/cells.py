@@ -15,7 +15,6 @@ from ottla._schemas.logical import DAY, INFINITE, logical_type, nanoseconds_of, 
 from ottla._schemas.resolution import is_tagged
 from ottla._schemas.types import TIMES, US, Field, Type, branch_names, decimal_of
 from ottla._schemas.values import (
-    EXACT_MAX,
     EXPANDED_BYTES_MAX,
     Convert,
     Converter,
@@ -104,7 +103,7 @@ class Cells(Converter):
                 return _decimal(type_)
             case "double" | "float":
                 number = super()._not_null(type_)
-                return lambda value: value if type(value) is float else _unrounded(value, number(value))
+                return lambda value: value if type(value) is float else number(value)
             case "null":
                 return lambda value: of_class(value, ())
             case "array" | "map":
@@ -177,12 +176,6 @@ def _missing(field: Field, value: Mapping[str, Any]) -> Any:
 
 def _text(value: Any) -> str:
     return to_json(of_class(value, UUID | date | time | str)).decode()[1:-1]
-
-
-def _unrounded(value: Any, number: float) -> float:
-    if type(value) is int and abs(value) > EXACT_MAX and number != value:
-        raise Mismatch(f"is {value}, which a double would round")
-    return number
 
 
 def _decimal(type_: Type) -> Convert:

@@ -8,6 +8,7 @@ from collections.abc import Callable, Mapping
 from decimal import Decimal
 from functools import cache, cached_property, partial
 from graphlib import TopologicalSorter
+from math import isfinite
 from typing import Any, Final
 
 import jsonschema_rs
@@ -226,12 +227,15 @@ class JsonCodec(Codec):
     def writer(self, prefix: bytes = b"", source: Source = PLAIN) -> Write:
         model, checked, loads = source.model, self._checked, fast_json.loads
         kind, encode = (model.kind, model.to_json) if model else (None, self._encode)
+        may_hide = _has_optional_number(self.type)
 
         def write(value: Any) -> bytes:
             if model is not None and type(value) is not kind:
                 model.check(value)
             try:
                 payload = encode(value)
+                if may_hide and b"null" in payload and not _is_finite(model.dumped(value) if model else value):
+                    raise ValueError("JSON has no NaN or infinity. Write None, or use Avro or Protobuf")
                 checked(payload, loads(payload))  # also an instance can hold anything
             except Exception as error:
                 raise _mismatch("the value does not match its", error) from None
@@ -241,6 +245,21 @@ class JsonCodec(Codec):
 
     def _encode(self, value: Any) -> bytes:
         return _encode(mapped(value, self.type, _to_connect) if self.has_connect_types else value)
+
+
+def _has_optional_number(type_: Type, *, nullable: bool = False) -> bool:
+    """Return whether a NaN could pass validation as the null that the encoders write for it."""
+    if type_.kind in ("any", "double"):
+        return nullable or type_.nullable
+    if type_.kind == "union":
+        return any(_has_optional_number(part, nullable=type_.nullable) for part in type_.parts)
+    return any(map(_has_optional_number, (*type_.parts, *(field.type for field in type_.fields))))
+
+
+def _is_finite(value: Any) -> bool:
+    if isinstance(value, dict | list | tuple | set | frozenset):
+        return all(map(_is_finite, value.values() if isinstance(value, dict) else value))
+    return not isinstance(value, float) or isfinite(value)
 
 
 def _mismatch(text: str, error: Exception) -> ValueError:

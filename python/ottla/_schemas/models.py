@@ -71,6 +71,10 @@ class Model:
             return value
         return self._pydantic.serializer.to_python(value, by_alias=True, warnings="error")
 
+    def dumped(self, value: Any) -> Any:
+        """Return an instance as dicts, lists and scalars."""
+        return self.plain(value) if self._pydantic is None else self._pydantic.serializer.to_python(value)
+
     def classes_of(self, name: str, fields: Collection[str]) -> list[type]:
         """Return the classes that a record of `type` can stand for. A name is qualified if several classes have it."""
         alike = [cls for cls, attributes in self._classes.items() if attributes.keys() == set(fields)]

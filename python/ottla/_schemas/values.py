@@ -9,6 +9,7 @@ from contextlib import suppress
 from datetime import date, datetime, time
 from decimal import Decimal
 from functools import partial
+from math import isfinite, isnan
 from typing import Any, Final
 from uuid import UUID
 
@@ -51,11 +52,11 @@ class Branch(dict[str, Any]):
 
 
 def to_json(value: Any) -> bytes:
-    """Write a decoded value as JSON: times in ISO 8601, bytes in Base64, and NaN as null. May raise `ValueError`.
+    """Write a decoded value as JSON: times in ISO 8601, and bytes in Base64. May raise `ValueError`.
 
-    A `Branch` becomes `{name: fields}`, as in Avro's JSON encoding.
+    A `Branch` becomes `{name: fields}`, as in Avro's JSON encoding. NaN and infinity become strings, as in Protobuf's.
     """
-    left, stack, has_branches = EXPANDED_BYTES_MAX, [value], False
+    left, stack, is_special = EXPANDED_BYTES_MAX, [value], False
     while stack:
         part = stack.pop()
         left -= 4
@@ -64,27 +65,32 @@ def to_json(value: Any) -> bytes:
         elif type(part) is dict:
             stack += part
             stack += part.values()
+            is_special |= type(next(iter(part), "")) is bool  # Protobuf allows such keys
+        elif type(part) is float:
+            is_special |= not isfinite(part)
         elif type(part) is list:
             stack += part
         elif type(part) is Branch:
             stack += part.name, dict(part)
-            has_branches = True
+            is_special = True
         if left < 0:
             raise ValueError(f"the value has more than {EXPANDED_BYTES_MAX} bytes as JSON")
     try:
-        return _encode(_with_text_keys(value) if has_branches else value)
-    except TypeError:  # Protobuf allows booleans as the keys of a map
-        return _encode(_with_text_keys(value))
+        return _encode(_plain(value) if is_special else value)
+    except TypeError:  # a key of another type
+        return _encode(_plain(value))
     except RecursionError:
         raise ValueError("the value is nested too deeply") from None
 
 
-def _with_text_keys(value: Any) -> Any:
+def _plain(value: Any) -> Any:
     if type(value) is Branch:
-        return {value.name: _with_text_keys(dict(value))}
+        return {value.name: _plain(dict(value))}
+    if type(value) is float and not isfinite(value):
+        return "NaN" if isnan(value) else "Infinity" if value > 0 else "-Infinity"
     if isinstance(value, dict):
-        return {key_text(key): _with_text_keys(part) for key, part in value.items()}
-    return list(map(_with_text_keys, value)) if isinstance(value, list) else value
+        return {key_text(key): _plain(part) for key, part in value.items()}
+    return list(map(_plain, value)) if isinstance(value, list) else value
 
 
 def key_text(key: Any) -> str:
@@ -273,6 +279,8 @@ def _whole(value: Any, bounds: range) -> int:
 
 
 def _float(value: Any) -> float:
+    if type(value) is int and abs(value) > EXACT_MAX and float(value) != value:
+        raise Mismatch(f"is {value}, which a double would round")
     if type(value) in (float, int, Decimal) or value in ("NaN", "Infinity", "-Infinity"):
         return float(value)
     raise TypeError
