@@ -55,7 +55,7 @@ def decode(
         payloads: A binary column, without schema ids. A null becomes a row of nulls.
         reader: The type to resolve the values to.
         columns: The names of the only columns to return.
-        strict: A field of JSON without a registry that its type lacks is an error.
+        strict: A field of JSON that its type lacks is an error.
 
     Raises:
         ValueError: A payload is invalid or does not fit, or the columns would be too large for one batch.
@@ -243,8 +243,9 @@ class _Source:
     def __init__(
         self, codec: Codec | None, indexes: bytes, writer: Type, reader: Type, row: Type, strict: bool
     ) -> None:
-        self._codec, self._indexes, self._writer, self._strict = codec, indexes, writer, strict and codec is None
+        self._codec, self._indexes, self._writer = codec, indexes, writer
         self._format, self.wanted = codec.format if codec else "JSON", writer
+        self._strict = strict and self._format == "JSON"
         self._is_checked = codec is None
         """Whether the columns show all that the writer's JSON Schema could reject."""
         if self._format == "JSON" and has_columns(reader):

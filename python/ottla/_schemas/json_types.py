@@ -57,11 +57,13 @@ class _Translation:
             return _combined([found, self._record(node, inner, "")]) if "properties" in node else found
         if "allOf" in node:
             own = {key: part for key, part in node.items() if key != "allOf"}
-            return _combined([self.type_of(part, inner, name) for part in (*node["allOf"], own)])
+            members = [*node["allOf"], own]
+            bare = [part for part in members if isinstance(part, dict) and "properties" not in part]
+            parts = [self.type_of(one, inner, "") for part in bare for one in _conditional(part)]
+            return _with_alternatives(_combined([self.type_of(part, inner, name) for part in members]), parts)
         kinds = node.get("type")
         branches = node.get("anyOf") or node.get("oneOf")
-        conditional = [node[key] for key in ("then", "else") if key in node]
-        conditional += [part for key in ("dependentSchemas", "dependencies") for part in node.get(key, {}).values()]
+        conditional = _conditional(node)
         if "properties" in node and (branches or conditional):
             own = {key: part for key, part in node.items() if key not in _ALTERNATIVES}
             parts = [self.type_of(part, inner, "") for part in (*(branches or ()), *conditional)]
@@ -119,6 +121,12 @@ class _Translation:
             fields.append(Field(key, type_, default))
         name = name or re.sub(r"[^A-Za-z0-9_]", "_", str(node.get("title", "")))
         return Type("record", name=name, fields=tuple(fields))
+
+
+def _conditional(node: Mapping[str, Any]) -> list[Any]:
+    """Return the subschemas that apply only under a condition."""
+    found = [node[key] for key in ("then", "else") if key in node]
+    return found + [part for key in ("dependentSchemas", "dependencies") for part in node.get(key, {}).values()]
 
 
 def _is_unsigned(node: Mapping[str, Any]) -> bool:

@@ -7,6 +7,7 @@ it, so that a sink gets field numbers, aliases and symbols back.
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from dataclasses import replace
@@ -35,6 +36,8 @@ from ottla.connect.schema import (
     Schema,
     SchemaType,
 )
+
+log = logging.getLogger("ottla.connect")
 
 UNION: Final = "io.confluent.connect.avro.Union"
 Form = tuple[Schema, Convert | None]
@@ -66,6 +69,8 @@ _NAMES: Final[Mapping[Kind, str]] = {"json": "io.debezium.data.Json", "uuid": "i
 _LOCAL: Final = {MS: "io.debezium.time.Timestamp", US: "io.debezium.time.MicroTimestamp"}
 _UNDECLARED_SCALE: Final = 18
 """The scale for the writers that need one, if each decimal has its own."""
+_WARNINGS_MAX: Final = 20
+"""How many undeclared fields of one JSON object are reported."""
 _ORIGIN: Final = "_origin"
 """The attribute with the type of a schema or a field. `dataclasses.replace` does not copy it."""
 
@@ -218,7 +223,12 @@ def _record(type_: Type, is_json: bool) -> Form:
         if convert is not None or is_json:
             converts[field.name] = nullable(convert)
 
+    known = set(converts)
+
     def convert_row(row: dict[str, Any]) -> dict[str, Any]:
+        if is_json and not known.issuperset(row) and len(known) < len(converts) + _WARNINGS_MAX:
+            known.add(name := next(key for key in row if key not in known))
+            log.warning("The field %r is left out, because its JSON Schema does not declare it", name[:100])
         converted = {name: each(row.get(name)) for name, each in converts.items()}
         return converted if is_json else row | converted
 

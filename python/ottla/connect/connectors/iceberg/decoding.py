@@ -82,7 +82,7 @@ def _parts(values: Any, converter: Any, layout: Layout, *, upsert: bool) -> Iter
         elif schema_id is not None and is_auto and converter.has_registry:
             codec = converter.codec(schema_id)
             for writer, _, own, _ in by_writer(codec, payloads):
-                batch = decode(codec, payloads if own is None else payloads.take(own), checked(writer))
+                batch = decode(codec, payloads if own is None else payloads.take(own), checked(writer), strict=True)
                 chosen = positions if own is None else own if positions is None else positions.take(own)
                 part = Part(chosen, batch.to_struct_array(), row_type(writer), schema_id)
                 yield part if upsert else marked(part)
