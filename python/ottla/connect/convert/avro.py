@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 from base64 import b64decode
+from itertools import count
 from typing import Any, Final
 
-from ottla._schemas.logical import nanoseconds_of
+from ottla._schemas.logical import NANOSECONDS, nanoseconds_of
 from ottla._schemas.types import US
 from ottla.connect.api import DataError
 from ottla.connect.convert.json_values import encoder
+from ottla.connect.convert.typed import to_type
 from ottla.connect.schema import (
     DATE_NAME,
     DECIMAL_NAME,
@@ -77,6 +79,8 @@ class _Writer:
                 extra |= {"precision": max(64, precision, scale), "scale": scale}
             elif schema.parameters.get(UNIT) == "us":
                 return {"type": "long", "logicalType": logical.replace("millis", "micros")}
+        elif (logical := to_type(schema).logical) in NANOSECONDS:
+            extra["logicalType"] = logical
         return {"type": name} | extra if extra else name
 
     @staticmethod
@@ -95,7 +99,10 @@ class _Writer:
             full = f"{NAMESPACE}.ConnectDefault" + (str(self._unnamed) if self._unnamed > 1 else "")
         else:
             full = schema.name
-        if self._written.get(full) == schema.fields:
+        base, numbers = full, count(2)
+        while self._written.get(full, schema.fields) != schema.fields:  # all unions have one name, for example
+            full = f"{base}{next(numbers)}"
+        if full in self._written:
             return full
         self._written[full] = schema.fields
         namespace, _, name = full.rpartition(".")
