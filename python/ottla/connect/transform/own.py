@@ -8,6 +8,7 @@ import weakref
 from collections.abc import Callable
 from dataclasses import dataclass
 from decimal import Decimal
+from math import isnan
 from typing import Annotated, Any, Final
 
 from ottla.connect.access import load_named
@@ -152,4 +153,6 @@ def _to_sql(value: Any) -> Any:
 
 def _from_sql(value: Any, old: Any) -> Any:
     """Restore the original value of a column that passed through unchanged."""
+    if value is None and isinstance(old, float) and isnan(old):  # SQLite has null in its place
+        return old
     return old if old is not None and value == _to_sql(old) else value

@@ -8,15 +8,18 @@ from datetime import UTC, date, datetime
 from datetime import time as time_of_day
 from typing import Annotated, Any, Final
 
-from ottla._schemas.logical import EPOCH
+from ottla._schemas.logical import EPOCH, LOGICAL, NANOSECONDS, moment_of, nanoseconds_of
+from ottla._schemas.types import US
 from ottla.connect.api import ConnectRecord, DataError, Setting
-from ottla.connect.convert.logical import ms_of, timestamp_of
+from ottla.connect.convert.logical import timestamp_of
+from ottla.connect.convert.typed import to_type
 from ottla.connect.schema import (
     DATE,
     INT64,
     STRING,
     TIME,
     TIMESTAMP,
+    UNIT,
     Field,
     PerSchema,
     Schema,
@@ -42,7 +45,8 @@ class TimestampConverterConfig(KeepNulls):
     target_type: Annotated[str, Setting("The type to convert to.", choices=tuple(_SCHEMAS))]
     format: Annotated[str, Setting("The SimpleDateFormat pattern for reading and writing strings.")] = ""
     unix_precision: Annotated[
-        str, Setting("The unit of Unix timestamps.", choices=tuple(_PER_SECOND), importance="LOW")
+        str,
+        Setting("The unit of Unix timestamps.", choices=tuple(_PER_SECOND), importance="LOW"),
     ] = "milliseconds"
 
     def __post_init__(self) -> None:
@@ -64,7 +68,7 @@ class _TimestampConverter(PartTransform[TimestampConverterConfig]):
         self._schemas = PerSchema(self._changed)
         self._to: Callable[[datetime], Any] = {
             "string": self._format.format,
-            "unix": lambda moment: ms_of(moment) * self._per_second // 1_000,
+            "unix": lambda moment: nanoseconds_of(moment) * self._per_second // 1_000_000_000,
             "Date": lambda moment: moment.date(),
             "Time": lambda moment: moment.time(),
             "Timestamp": lambda moment: moment,
@@ -77,9 +81,11 @@ class _TimestampConverter(PartTransform[TimestampConverterConfig]):
         return replace(schema, fields=tuple(fields))
 
     def _target(self, old: Schema) -> Schema:
-        return replace(_SCHEMAS[self.config.target_type], optional=old.optional)
+        target = replace(_SCHEMAS[self.config.target_type], optional=old.optional)
+        keeps_unit = self.config.target_type in ("Time", "Timestamp") and UNIT in old.parameters
+        return replace(target, parameters={UNIT: old.parameters[UNIT]}) if keeps_unit else target
 
-    def _moment(self, value: Any) -> datetime:
+    def _moment(self, value: Any, schema: Schema | None) -> datetime:
         if isinstance(value, datetime):
             return value if value.tzinfo else value.replace(tzinfo=UTC)
         if isinstance(value, date):
@@ -91,20 +97,22 @@ class _TimestampConverter(PartTransform[TimestampConverterConfig]):
                 raise DataError("TimestampConverter needs a format to read strings")
             return self._format.parse(value)
         if isinstance(value, int) and not isinstance(value, bool):
+            if unit_ns := _unit_ns(schema):
+                return _stored_moment(value * unit_ns // US)
             if self._per_second > 1_000:
                 return timestamp_of(value // (self._per_second // 1_000))
             return timestamp_of(value * 1_000 if self._per_second == 1 else value)
         raise DataError(f"TimestampConverter: {type(value).__name__} is not a time")
 
-    def _convert(self, value: Any) -> Any:
-        return None if value is None else self._to(self._moment(value))
+    def _convert(self, value: Any, schema: Schema | None = None) -> Any:
+        return None if value is None else self._to(self._moment(value, schema))
 
     def change(self, schema: Schema | None, value: Any, record: ConnectRecord) -> tuple[Schema | None, Any]:
         name = self.config.field
         if not name:
             if schema is not None and schema.type not in (SchemaType.STRING, SchemaType.INT64, SchemaType.INT32):
                 raise DataError(f"TimestampConverter: {schema.type} is not a time")
-            return schema and self._schemas(schema), self._convert(value)
+            return schema and self._schemas(schema), self._convert(value, schema)
         if value is None:
             return schema, None
         if schema is None:
@@ -113,8 +121,22 @@ class _TimestampConverter(PartTransform[TimestampConverterConfig]):
         keep = self.config.replace_null_with_default
         found = copied(schema, value, replace_null=keep)
         if name in found:
-            found[name] = self._convert(found[name])
+            found[name] = self._convert(found[name], schema.field_schemas[name])
         return self._schemas(schema), found
+
+
+def _unit_ns(schema: Schema | None) -> int:
+    """Return the unit of a number by its logical type, such as Debezium's days, or 0 if it has none."""
+    logical = schema and (LOGICAL.get(schema.name) or NANOSECONDS.get(to_type(schema).logical))
+    return logical.unit_ns if logical else 0
+
+
+def _stored_moment(microseconds: int) -> datetime:
+    try:
+        moment: datetime = moment_of("timestamp", US, microseconds)
+    except ValueError as error:
+        raise DataError(f"TimestampConverter: {error}") from None
+    return moment
 
 
 class TimestampConverterKey(_TimestampConverter):
