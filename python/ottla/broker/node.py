@@ -72,7 +72,6 @@ from ottla.broker.storage.metrics import log_dir_families, log_families, stray_f
 from ottla.broker.storage.partition_inventory import PartitionInventory
 from ottla.broker.storage.plane_lifecycle import close_plane, drain_plane, open_plane
 from ottla.broker.storage.runtime import log_recovery_progress, log_warnings
-from ottla.broker.storage.strays import rename_strays
 from ottla.broker.storage.wiring import Storage
 from ottla.broker.threads import in_thread, not_closed
 from ottla.broker.transactions.metrics import transaction_families
@@ -310,11 +309,7 @@ class BrokerServer:
             check_needs_no_bucket(publisher.committed_configs)
         else:
             await self._remote.runtime.on_replayed()
-        had = () if publisher.registration is None else publisher.registration.log_dirs
-        added = {str(Path(path)) for path, directory_id in self._dirs.directory_ids.items() if directory_id not in had}
-        await in_thread(
-            partial(rename_strays, plane, publisher.topic, self._inventory, publisher.node_id, newly_added=added)
-        )
+        await self._storage.check_directories(self._inventory)
         await in_thread(self._storage.strays.count_all)
         services.start_soon(self._replication.manager.run)
 

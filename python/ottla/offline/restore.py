@@ -68,6 +68,7 @@ from ottla.broker.storage.data_dirs import (
     VOLUME_ENTRIES,
     DataDirs,
     open_data_dirs,
+    write_fork_id,
 )
 from ottla.offline.bucket import StoredPartition, open_bucket, read_folders, read_snapshot
 from ottla.offline.recover_quorum import settle
@@ -180,6 +181,7 @@ async def _restore(
     restored = plan.restored
     restored.cluster_id = dirs.cluster_id
     _write_metadata(_restored_image(plan, dirs, generation), directory, dirs.node_id)
+    write_fork_id(directory, plan.first_producer_id)
     # With a bucket, this run writes snapshots and manifests, from which another restore would take its settings.
     no_cleanup = {} if at_ms is None else {"log.retention.ms": "-1", "log.cleaner.enable": "false"}
     repairs = Repairs(restored, plan.ends(), plan.commits, plan.state.schema_ids)

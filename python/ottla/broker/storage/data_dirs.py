@@ -31,6 +31,8 @@ SECURITY: Final = "security"
 """The subdirectory for the keys and passwords of `ottla serve --secure`. It may exist before formatting."""
 UNFINISHED: Final = "restore-unfinished"
 """Marks a data directory whose restore has not finished. No node starts on it, and another restore may overwrite it."""
+FORK_ID: Final = "fork-id"
+"""Only in the log directories of a restored cluster: which restore their partitions continue."""
 VOLUME_ENTRIES: Final = frozenset(
     {"lost+found", ".snapshot", ".snapshots", ".zfs", ".DS_Store", ".gitignore", ".gitkeep", ".keep"}
 )
@@ -130,6 +132,39 @@ def check_restored(paths: Sequence[str]) -> None:
     for path in paths:
         if os.path.exists(Path(path) / UNFINISHED):
             raise InvalidDataDirectory(f"the restore into {path} has not finished: run `ottla restore` again")
+
+
+def write_fork_id(log_dir: Path, fork_id: int) -> None:
+    """Record the restore that a log directory belongs to. Blocking. May raise `OSError`."""
+    _replace(log_dir / FORK_ID, str(fork_id))
+
+
+def check_fork_id(has_partitions: Mapping[Path, bool], fork_id: int) -> None:
+    """Reject log directories with partitions from the other side of a restore, and mark those without any. Blocking.
+
+    A restore keeps the ids of the cluster and its topics. An old broker would take its replicas for reassigned or
+    diverged ones, and delete what may be the only copy of their records.
+
+    Args:
+        has_partitions: By log directory.
+        fork_id: Identifies the cluster's latest restore, or is 0 without one.
+
+    Raises:
+        InvalidDataDirectory, OSError: A directory cannot be used.
+    """
+    for log_dir, is_used in has_partitions.items():
+        path = log_dir / FORK_ID
+        found = path.read_bytes().strip() if os.path.exists(path) else b"0"
+        if found == b"%d" % fork_id:
+            continue
+        if is_used:
+            is_later = found.isdigit() and int(found) > fork_id
+            when = "a cluster that was restored from this one" if is_later else "before the cluster was restored"
+            raise InvalidDataDirectory(
+                f"{log_dir} has partitions from {when}, and nothing was changed. They may have records that the "
+                "bucket lacks, which `ottla dump` prints. To add this node, start it on an empty directory"
+            )
+        write_fork_id(log_dir, fork_id)
 
 
 def check_cluster_id(stored: str | None, configured: str | None) -> None:

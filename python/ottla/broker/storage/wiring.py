@@ -3,20 +3,25 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 import trio
 
+from ottla._common.topics import METADATA_TOPIC
 from ottla._native import DataPlane
 from ottla._protocol.versions import ApiKey
+from ottla.broker.metadata.core.history import first_producer_id
 from ottla.broker.metadata.lifecycle import BrokerLifecycle
 from ottla.broker.metadata.runtime import MetadataPublisher
 from ottla.broker.network.handlers import Handlers
-from ottla.broker.storage.data_dirs import DataDirs
+from ottla.broker.storage.data_dirs import DataDirs, check_fork_id
 from ottla.broker.storage.directories import DirectoryAssignments
 from ottla.broker.storage.log_moves import LogMoves
+from ottla.broker.storage.partition_inventory import PartitionInventory
 from ottla.broker.storage.runtime import MaintenanceSettings, maintain_logs
-from ottla.broker.storage.strays import StrayCounts
+from ottla.broker.storage.strays import StrayCounts, rename_strays
+from ottla.broker.threads import in_thread
 
 if TYPE_CHECKING:
     from ottla.broker.storage.api import BucketReport
@@ -42,6 +47,7 @@ class Storage:
             on_log_start: Called with topic and partition when records were deleted from the start of a log.
         """
         self._plane, self._metadata, self._on_log_start = plane, metadata, on_log_start
+        self._directory_ids = dirs.directory_ids
         self.bucket: BucketReport | None = None
         log_dirs = tuple(dirs.directory_ids)
         self.disk_threads = [trio.CapacityLimiter(DISK_THREADS) for _ in log_dirs]
@@ -71,6 +77,24 @@ class Storage:
                 self.strays,
                 self.bucket,
             )
+
+    async def check_directories(self, inventory: PartitionInventory) -> None:
+        """Reject log directories of another history, and rename stray partitions. Call it after the metadata's replay.
+
+        Raises:
+            InvalidDataDirectory, OSError: A directory cannot be used.
+        """
+        plane, metadata = self._plane, self._metadata
+        fork_id = first_producer_id(metadata.committed_configs)
+        had = () if metadata.registration is None else metadata.registration.log_dirs
+        added = {str(Path(path)) for path, directory_id in self._directory_ids.items() if directory_id not in had}
+
+        def check() -> None:
+            names = {Path(info["path"]): {name for name, _ in info["partitions"]} for info in plane.log_dirs()}
+            check_fork_id({path: bool(topics - {METADATA_TOPIC}) for path, topics in names.items()}, fork_id)
+            rename_strays(plane, metadata.topic, inventory, metadata.node_id, newly_added=added)
+
+        await in_thread(check)
 
     def start_maintenance(self, services: trio.Nursery, on_log_recovered: Callable[[str, int, int], None]) -> None:
         """Start retention, compaction, checkpoints and recovery. For `on_log_recovered` see `maintain_logs`."""

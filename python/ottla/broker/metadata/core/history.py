@@ -86,7 +86,7 @@ def unused_producer_id(wall_ms: int) -> int:
 
 
 def first_producer_id(configs: Configs) -> int:
-    """Return the id below which producers belong to a history from before a restore."""
+    """Return the id below which producers belong to a history from before a restore. It identifies that restore."""
     return int(configs.get(FORK, {}).get("producer.id", "0"))
 
 
