@@ -71,7 +71,8 @@ async def repair(settings: Mapping[str, str], repairs: Repairs) -> None:
                         await repair_once(admin, repairs)
                         return await _skip_schema_ids(client, repairs.schema_ids)
                     except KafkaError as error:
-                        if not error.retriable or trio.current_time() > until_s:
+                        has_expired = error.code is ErrorCode.UNKNOWN_MEMBER_ID  # before it was removed
+                        if not (error.retriable or has_expired) or trio.current_time() > until_s:
                             raise
                     await trio.sleep(next(delays_s))
         finally:
@@ -98,9 +99,9 @@ async def repair_once(admin: Admin, repairs: Repairs) -> None:
             for at, position in committed.items()
             if position.offset > ends.get(at, position.offset)
         }
+        if group.state != "Empty":  # a member may have read a lost tail since its last commit, and would commit that
+            await admin.groups.remove_members(group.group_id)
         if lowered:
-            if group.state != "Empty":
-                await admin.groups.remove_members(group.group_id)
             await admin.groups.set_offsets(group.group_id, lowered)
 
 

@@ -92,9 +92,9 @@ async def call_handler(
 ) -> Any:
     """Serve a request of the group APIs or FindCoordinator as the dispatcher does."""
     metadata: Any = SimpleNamespace(image=image, in_offline_dirs={}, node_id=NODE_ID)
-    share_groups: Any = None
+    unused: Any = None
     handlers = Handlers()
-    register_group_apis(handlers, metadata, coordinator, share_groups)
+    register_group_apis(handlers, unused, metadata, coordinator, unused)
     register_find_coordinator(handlers, BrokerEndpoints(metadata, {}), [coordinator], is_share_partition_key)
     context = SimpleNamespace(
         version=version,

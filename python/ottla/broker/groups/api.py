@@ -9,18 +9,22 @@ Source: Kafka's `KafkaApis` and `GroupCoordinatorService`.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final, cast
 
 from msgspec.structs import replace
 
+from ottla._common.position import restores_of
 from ottla._common.topics import CONSUMER_OFFSETS
+from ottla._native import DataPlane
 from ottla._protocol.messages.delete_groups import DeletableGroupResult, DeleteGroupsRequest, DeleteGroupsResponse
 from ottla._protocol.messages.describe_groups import DescribedGroup, DescribeGroupsRequest, DescribeGroupsResponse
 from ottla._protocol.messages.list_groups import ListedGroup, ListGroupsRequest, ListGroupsResponse
 from ottla._protocol.messages.offset_commit import (
     OffsetCommitRequest,
+    OffsetCommitRequestPartition,
     OffsetCommitRequestTopic,
     OffsetCommitResponse,
     OffsetCommitResponsePartition,
@@ -54,6 +58,7 @@ from ottla.broker.groups.entries import merged
 from ottla.broker.groups.requests import GROUP_OPERATIONS, caller_of, write_to_group
 from ottla.broker.groups.runtime import GroupCoordinator
 from ottla.broker.groups.share.runtime import ShareGroups
+from ottla.broker.metadata.core.history import FORK
 from ottla.broker.metadata.core.image import TopicImage
 from ottla.broker.metadata.runtime import MetadataPublisher
 from ottla.broker.network.context import RequestContext
@@ -71,6 +76,7 @@ class GroupApi:
     metadata: MetadataPublisher
     coordinator: GroupCoordinator
     share_groups: ShareGroups
+    plane: DataPlane
 
     async def _write_and_wait(
         self, context: RequestContext, group_id: str, decide: Callable[[GroupMachine, Caller, Instant], Outcome]
@@ -91,6 +97,7 @@ class GroupApi:
         rejected: list[OffsetCommitResponseTopic] = []
         accepted: list[OffsetCommitRequestTopic] = []
         topics: list[TopicImage] = []
+        is_restored, is_lowered = FORK in image.configs, False
         for asked in request.topics:
             if uses_ids:
                 topic = None if asked.topic_id is None else image.topics.get(asked.topic_id)
@@ -114,6 +121,9 @@ class GroupApi:
                 known = tuple(p for p in known if p.partition_index in existing)
             if known:
                 assert topic is not None
+                if is_restored:
+                    asked_for, known = known, tuple(self._within_shared_past(topic.name, p) for p in known)
+                    is_lowered |= known != asked_for
                 topics.append(topic)
                 accepted.append(OffsetCommitRequestTopic(name=topic.name, topic_id=topic.topic_id, partitions=known))
 
@@ -130,7 +140,7 @@ class GroupApi:
         def commit(machine: GroupMachine, caller: Caller, now: Instant) -> Outcome:
             # In a diskless topic each write is a PUT, and idle consumers repeat their commits every five seconds.
             is_costly = is_diskless(image.config(ResourceType.TOPIC, CONSUMER_OFFSETS))
-            if context.is_immediate and not is_costly:
+            if context.is_immediate and not is_costly and not is_lowered:
                 partition = self.coordinator.partition_for(request.group_id)
                 self.coordinator.commit_grants.add(
                     context.connection, request, topics, partition=partition, machine=machine, caller=caller
@@ -142,6 +152,20 @@ class GroupApi:
             if accepted
             else merge(())
         )
+
+    def _within_shared_past(self, topic: str, commit: OffsetCommitRequestPartition) -> OffsetCommitRequestPartition:
+        """Lower a position from before a restore that lies beyond the log, or the group would skip new records.
+
+        An old epoch alone proves nothing, because some clients repeat the one that they have started with.
+        """
+        index, epoch = commit.partition_index, commit.committed_leader_epoch
+        if epoch >= 0 and (partition := self.plane.partition(topic, index)) is not None:
+            with suppress(KafkaError):  # only the leader knows, which just after a restore is this broker
+                log = partition.offsets()
+                if restores_of(epoch) < restores_of(log.leader_epoch) and commit.committed_offset > log.log_end_offset:
+                    _, end_offset = partition.end_offset_for_epoch(epoch)
+                    return replace(commit, committed_offset=max(end_offset, 0), committed_leader_epoch=-1)
+        return commit
 
     async def handle_offset_fetch(self, context: RequestContext, request: OffsetFetchRequest) -> OffsetFetchResponse:
         if context.version >= _GROUPS_VERSION:

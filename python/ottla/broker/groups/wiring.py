@@ -48,7 +48,7 @@ class Groups:
         self._share_groups = ShareGroups(
             leaders, self.coordinator, share_states, image=image, on_moved=on_share_states_moved
         )
-        register_group_apis(handlers, metadata, self.coordinator, self._share_groups)
+        register_group_apis(handlers, plane, metadata, self.coordinator, self._share_groups)
 
     async def start(self, services: trio.Nursery) -> None:
         await services.start(self.coordinator.run)
@@ -56,7 +56,11 @@ class Groups:
 
 
 def register_group_apis(
-    handlers: Handlers, metadata: MetadataPublisher, coordinator: GroupCoordinator, share_groups: ShareGroups
+    handlers: Handlers,
+    plane: DataPlane,
+    metadata: MetadataPublisher,
+    coordinator: GroupCoordinator,
+    share_groups: ShareGroups,
 ) -> None:
     @handlers.register(
         ApiKey.OFFSET_COMMIT,
@@ -69,7 +73,7 @@ def register_group_apis(
     def group_api() -> object:
         from ottla.broker.groups.api import GroupApi
 
-        return GroupApi(metadata, coordinator, share_groups)
+        return GroupApi(metadata, coordinator, share_groups, plane)
 
     @handlers.register(ApiKey.JOIN_GROUP, ApiKey.SYNC_GROUP, ApiKey.HEARTBEAT, ApiKey.LEAVE_GROUP)
     def classic_group_api() -> object:

@@ -26,8 +26,9 @@ from ottla._protocol.messages.offset_delete import (
     OffsetDeleteRequestTopic,
     OffsetDeleteResponse,
 )
+from ottla._protocol.messages.streams_group_heartbeat import StreamsGroupHeartbeatRequest
 from ottla._protocol.versions import ApiKey
-from ottla.client._admin.group_descriptions import SHARE, GroupDescription, GroupMember, describe_group
+from ottla.client._admin.group_descriptions import SHARE, STREAMS, GroupDescription, GroupMember, describe_group
 from ottla.client._admin.offsets import EARLIEST, LATEST, OffsetsClient
 from ottla.client._names import checked_offsets, topic_names
 from ottla.client._network.network import Network
@@ -251,7 +252,13 @@ class GroupsClient:
         """
         named: list[tuple[str, str | None]] = [("", instance_id) for instance_id in group_instance_ids or ()]
         if group_instance_ids is None:
-            named = [(m.member_id, m.group_instance_id) for m in (await self.describe(group_id)).members]
+            group = await self.describe(group_id)
+            named = [(m.member_id, m.group_instance_id) for m in group.members]
+            if group.kind == STREAMS:  # its members leave only by a heartbeat (KIP-1071)
+                for member_id, _ in named:
+                    leave = StreamsGroupHeartbeatRequest(group_id=group_id, member_id=member_id, member_epoch=-1)
+                    await self._request(group_id, ApiKey.STREAMS_GROUP_HEARTBEAT, leave)
+                return
         reason = "an administrator removed the member"
         if members := tuple(MemberIdentity(member_id=m, group_instance_id=i, reason=reason) for m, i in named):
             response = await self._request(
