@@ -407,6 +407,7 @@ async def _read_records(
     is_service = is_backed_up(name, topic.config)
     for folder in topic.folders:
         manifest, samples = folder.manifest, arrivals[folder.topic_id, folder.index]
+        samples = [sample for sample in samples if at_ms is None or sample.wall_ms <= at_ms]
         reached = max([manifest.end_offset, *(s.offset for s in samples if s.leader_epoch >= manifest.leader_epoch)])
         topic.reached[folder.index] = reached
         topic.ends[folder.index] = reached if is_diskless(topic.config) else manifest.end_offset
@@ -465,9 +466,7 @@ def _has_shrunk(manifest: Manifest, at_ms: int, has_records: bool, later_offset:
         return True  # the topic's objects were deleted, or no leader has ever reached the bucket
     if later_offset is not None and later_offset < manifest.clean_offset:
         return True  # later records have replaced earlier ones
-    if manifest.start_offset and not has_records:
-        return True
-    return bool(manifest.start_offset) and any(since_ms > at_ms for _, since_ms in manifest.garbage)
+    return bool(manifest.start_offset) and (not has_records or manifest.trimmed_ms > at_ms)
 
 
 def _write_start_offsets(topics: Mapping[str, _Topic], directory: Path) -> None:

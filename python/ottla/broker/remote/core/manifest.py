@@ -108,6 +108,8 @@ class Manifest(Struct, frozen=True, kw_only=True):
     wal: str | None = None
     """The write-ahead log whose entries of this claim continue the partition after `end_offset`."""
     start_offset: int = 0
+    trimmed_ms: int = 0
+    """The Unix time at which `start_offset` last rose."""
     end_offset: int = 0
     clean_offset: int = 0
     rewrites: int = 0
@@ -177,9 +179,8 @@ class Manifest(Struct, frozen=True, kw_only=True):
     def emptied(self, offset: int, wall_ms: int) -> Manifest:
         """Return the manifest of a log that has no records and no history, and continues at `offset`."""
         empty = replace(self, rows=(), pages=(), epochs=(), producers=b"", open_from=None, clean_offset=0)
-        return replace(
-            empty, start_offset=offset, end_offset=offset, garbage=self._without(sorted(self.names()), wall_ms)
-        )
+        garbage = self._without(sorted(self.names()), wall_ms)
+        return replace(empty, start_offset=offset, trimmed_ms=wall_ms, end_offset=offset, garbage=garbage)
 
     def starting_at(self, offset: int, wall_ms: int) -> Manifest:
         """Return the manifest without the records below `offset`."""
@@ -194,6 +195,7 @@ class Manifest(Struct, frozen=True, kw_only=True):
         return replace(
             self,
             start_offset=offset,
+            trimmed_ms=wall_ms,
             rows=self.rows[count:],
             pages=tuple(page for page in self.pages if page[1] > offset),
             epochs=self.epochs[first_epoch:],
