@@ -209,7 +209,14 @@ _REMOTE_PARTITION: Final = _make_class(
     },
 )
 _BUCKET_USE: Final = _make_class(
-    "BucketUse", {"requests": _field("int64"), "failed_requests": _field("int64"), "error": _field("string")}
+    "BucketUse",
+    {
+        "requests": _field("int64"),
+        "failed_requests": _field("int64"),
+        "copy_limit": _field("int64"),
+        "fetch_limit": _field("int64"),
+        "error": _field("string"),
+    },
 )
 _STRAYS: Final = _make_class("StrayPartitions", {"count": _field("int32"), "size_bytes": _field("int64")})
 _LOG_DIRS_REQUEST: Final = {

@@ -17,6 +17,11 @@ def _of_brokers(snapshot: ClusterSnapshot) -> Iterator[Finding]:
         if bucket.error:
             why = f"{bucket.error}\nUploads wait, and diskless partitions on it acknowledge nothing."
             yield Finding("bad", f"Broker {broker_id} cannot use the bucket", why, _REMEDY)
+        for work, way, rate in (("Uploads", "copy", bucket.copy_limit), ("Downloads", "fetch", bucket.fetch_limit)):
+            if rate:
+                what = f"{work} of broker {broker_id} wait for its rate limit"
+                why = f"remote.log.manager.{way}.max.bytes.per.second allows {size(rate)} per second."
+                yield Finding("warning", what, why, "If they fall behind, raise it with `ottla configs set broker`.")
 
 
 def of_bucket(snapshot: ClusterSnapshot, topic: str | None = None, index: int | None = None) -> Iterator[Finding]:

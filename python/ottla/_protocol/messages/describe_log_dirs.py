@@ -63,6 +63,8 @@ class DescribeLogDirsResult(Struct, frozen=True, kw_only=True):
 class BucketUse(Struct, frozen=True, kw_only=True):
     requests: Int64 = 0
     failed_requests: Int64 = 0
+    copy_limit: Int64 = 0
+    fetch_limit: Int64 = 0
     error: str = ""
 
 

@@ -55,8 +55,15 @@ class Remote:
         return (described,)
 
     def describe_bucket(self) -> BucketUse:
-        usage = self._context.bucket.usage
-        return BucketUse(requests=usage.requests.total(), failed_requests=usage.failures.total(), error=usage.trouble())
+        """A rate limit is reported, in bytes per second, only while a transfer waits for it."""
+        usage, copies, fetches = self._context.bucket.usage, self._context.copy_limit, self._context.cache.limit
+        return BucketUse(
+            requests=usage.requests.total(),
+            failed_requests=usage.failures.total(),
+            copy_limit=copies.rate() * copies.is_limiting,
+            fetch_limit=fetches.rate() * fetches.is_limiting,
+            error=usage.trouble(),
+        )
 
     def families(self) -> list[Family]:
         return remote_families(self._context, self.runtime.replicas.values())

@@ -9,9 +9,9 @@ from pathlib import Path
 import pytest
 
 import ottla
-from ottla.client import NewTopic
+from ottla.client import NewTopic, TopicPartition
 from ottla.client.sync import Producer
-from ottla.offline.restore import restore
+from ottla.offline.restore import dry_run, restore
 from ottla.testing.embedded import BrokerFailed
 from tests.kit.buckets import DISKLESS, TIERED, bucket_settings, newest_snapshot, numbered, produce, wait_offloaded
 from tests.kit.commands import Ottla
@@ -63,6 +63,29 @@ def test_a_restore_names_the_topics_that_have_lost_records_since(tmp_path: Path,
     assert "as of 1970-01-01T00:00:01.000Z: choose 20" in too_early
 
 
+def test_a_restore_names_a_topic_that_has_lost_a_part_of_an_object_since(tmp_path: Path) -> None:
+    bucket = tmp_path / "bucket"
+    with ottla.embedded(settings=bucket_settings(bucket)) as old:
+        for name, configs in {
+            "earlier": DISKLESS,
+            "later": DISKLESS,
+            "young": {"remote.storage.enable": "true"},
+        }.items():
+            produce(old.bootstrap_servers, old.create_topic(name, configs=configs), numbered(3))
+
+        def trim(topic: str) -> None:
+            old.admin.topics.delete_records({TopicPartition(topic, 0): 1})
+            wait_until(lambda: len(ottla.scan(f"file://{bucket}/{topic}").to_arrow()) == 2)
+
+        trim("earlier")
+        at_ms = time_with(bucket, "young")
+        trim("later")
+        produce(old.bootstrap_servers, "young", numbered(10))
+    restored = dry_run(f"file://{bucket}", at_ms=at_ms)
+    assert restored.incomplete_topics == ["later"]
+    assert restored.by_topic[-1].lost_offsets <= 3  # the records of "young" after the time are no loss
+
+
 def test_a_restore_that_cannot_read_the_bucket_fences_nothing(tmp_path: Path) -> None:
     settings = bucket_settings(tmp_path / "bucket")
     with ottla.embedded(tmp_path / "old", settings=settings) as old:
@@ -108,6 +131,14 @@ def test_why_names_a_corrupt_object_and_a_corrupt_manifest(tmp_path: Path, comma
         first.with_name("manifest").write_bytes(b"{}")
         broker.start()
         wait_until(lambda: "manifest is corrupt" in run("why", "topic", "t").partition("t-0 has a problem")[2])
+
+
+def test_why_names_the_rate_limit_that_uploads_wait_for(tmp_path: Path, command: Ottla) -> None:  # noqa: F811
+    limit = "remote.log.manager.copy.max.bytes.per.second"
+    with ottla.embedded(settings=bucket_settings(tmp_path) | {limit: "1"}) as broker:
+        produce(broker.bootstrap_servers, broker.create_topic("t", configs=TIERED), [bytes(600)] * 3)
+        why = f"{limit} allows 1 B per second".encode()
+        wait_until(lambda: why in command("why", "topic", "t", "-b", broker.bootstrap_servers).out)
 
 
 def test_why_counts_the_write_ahead_log_as_in_the_bucket(tmp_path: Path, command: Ottla) -> None:  # noqa: F811
