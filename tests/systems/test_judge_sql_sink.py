@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from datetime import UTC
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -25,6 +26,11 @@ def by_sql_sink(server: PostgreSql, setup: Setup, case: Case) -> Pairs:
     config = {"connector.class": "SqlSink", "connection.url": f"postgresql://127.0.0.1:{server.port}/postgres"}
     config |= {"connection.user": "postgres", "insert.mode": "insert", "pk.mode": "kafka", "delete.enabled": "false"}
 
+    def zoned(name: str, value: Any) -> Any:
+        """Connect's own timestamp is stored in UTC without a zone, as by the JDBC sinks."""
+        is_connects = case.writer == "converter" and name.startswith("timestamp_ms")
+        return value.replace(tzinfo=value.tzinfo or UTC) if is_connects and value else value
+
     def rows() -> list[Any]:
         with server.connect("postgres") as connection:
             set_json_loads(loads, connection)
@@ -33,7 +39,7 @@ def by_sql_sink(server: PostgreSql, setup: Setup, case: Case) -> Pairs:
             except psycopg.errors.UndefinedTable:
                 return []
             names = [column.name for column in cursor.description]
-            return [loads(as_json(dict(zip(names, row, strict=True)))) for row in cursor]
+            return [loads(as_json(dict(zip(names, map(zoned, names, row), strict=True)))) for row in cursor]
 
     return through_sink(setup, case, "sql-sink", config, rows)
 
@@ -42,4 +48,5 @@ def test_the_sql_sink_gives_the_written_value(ottla: Ottla, tmp_path: Path) -> N
     cases = cases_of(map(int, os.environ.get("JUDGE_SEEDS", "0").split(",")))
     (tmp_path / "server").mkdir()
     with PostgreSql(tmp_path / "server", "--fsync=off") as server:
-        judge(ottla, tmp_path, cases, {"sql-sink": Reader(partial(by_sql_sink, server), resolves=False, is_text=True)})
+        reader = Reader(partial(by_sql_sink, server), resolves=False, is_text=True, widens=True)
+        judge(ottla, tmp_path, cases, {"sql-sink": reader})

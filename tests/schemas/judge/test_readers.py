@@ -9,6 +9,7 @@ import json
 import os
 import random
 import threading
+from base64 import b64encode
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field
@@ -243,6 +244,8 @@ class Reader:
     is_text: bool = False
     is_keyed: bool = False
     """It keeps only the last value of each key."""
+    widens: bool = False
+    """It resolves only this: a column of bytes becomes text once its field does."""
 
 
 def _parquet_rows(file: Path) -> Any:
@@ -279,6 +282,11 @@ def faults_of(reader: Reader, case: Case, pairs: Pairs) -> Iterator[str]:
         if key is not None:
             yield from differences(case.key_versions[row.version], row.key, key, is_text=True, path="key")
         version, expected = (-1, case.resolved(row)) if reader.resolves else (row.version, row.value)
+        if reader.widens:
+            texts = {column.number for column in case.versions[-1].columns if column.shape.kind == "string"}
+            for c in case.versions[version].columns:
+                if c.shape.kind == "bytes" and c.number in texts and value[c.name] is not None:
+                    value[c.name] = b64encode(value[c.name].encode()).decode()
         yield from differences(case.versions[version], expected, value, is_text=reader.is_text)
 
 
