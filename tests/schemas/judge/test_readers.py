@@ -146,8 +146,13 @@ def by_consume(setup: Setup, case: Case) -> Pairs:
 
 def by_console(setup: Setup, case: Case) -> Pairs:
     url = f"{setup.console_url}/topics/{case.topic}/messages?from=earliest&download"
-    response = wait_until(lambda: (got := httpx.get(url, timeout=60)).is_success and got, timeout_s=60)
-    return [(loads(line["key"]), loads(line["value"])) for line in map(loads, response.text.splitlines())]
+
+    def decoded() -> list[Any]:
+        """A page that has waited too long for the registry has its records in Base64."""
+        lines = list(map(loads, got.text.splitlines())) if (got := httpx.get(url, timeout=60)).is_success else []
+        return lines if all(isinstance(line[part], str) for line in lines for part in ("key", "value")) else []
+
+    return [(loads(line["key"]), loads(line["value"])) for line in wait_until(decoded, timeout_s=60)]
 
 
 def by_scan(setup: Setup, case: Case) -> Pairs:
