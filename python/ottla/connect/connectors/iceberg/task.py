@@ -420,7 +420,7 @@ class IcebergTask(TopicSinkTask[IcebergConfig]):
             self._drop_index()
         elif winners:
             written = ((key, row, *new[1:]) for row, (_, key, new) in enumerate(added, first_row))
-            self._keys().update(chain(written, ((key, None, *place) for key, *place in gone)))
+            self._keys().update(chain(written, ((key, None, partition, at) for key, partition, at in gone)))
 
     def _keys(self) -> KeyIndex:
         """Return the key index. It is built from the key columns at first, and after another writer's commit."""
