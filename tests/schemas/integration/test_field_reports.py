@@ -95,9 +95,10 @@ class Readings(BaseModel):
 
 @pytest.mark.parametrize("number", [math.nan, -math.inf])
 def test_json_does_not_turn_a_number_into_null(broker: EmbeddedBroker, number: float) -> None:
-    cases = [(Reading, Reading(number)), (Readings, Readings(values=[Reading(number)])), ("{}", {"a": [number]})]
+    cases: list[tuple[Any, Any]] = [(Reading, Reading(number)), (Readings, Readings(values=[Reading(number)]))]
+    cases.append(("{}", {"a": [number]}))
     for kind, value in cases:
-        serde: Any = serializers.json_schema(broker.registry_url, kind, subject=broker.create_topic())  # type: ignore[call-overload]
+        serde: Any = serializers.json_schema(broker.registry_url, kind, subject=broker.create_topic())
         with pytest.raises(ValueError, match="JSON has no NaN or infinity"):
             serde.serialize(value)
     assert serde.deserialize(serde.serialize({"a": None})) == {"a": None}
