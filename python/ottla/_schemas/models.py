@@ -54,14 +54,18 @@ class Model:
         if own is None:
             self._document = msgspec.json.schema(kind)
             _add_time_formats(inspect.type_info(kind), self._document, self._document.get("$defs", {}), set())
-            _add_classes(inspect.type_info(kind), self._classes, set())
-            self.from_plain = _converter(kind)
+            parts = _parts(inspect.type_info(kind), {})
+            for info in parts.values():
+                if isinstance(info, inspect.StructType | inspect.DataclassType):
+                    self._classes[getattr(info.cls, "__origin__", info.cls)] = _attributes(info)
+            self.from_plain = _converter(kind, has_maps=any(hasattr(info, "key_type") for info in parts.values()))
             self.to_json, self.from_json = msgspec.json.Encoder().encode, msgspec.json.Decoder(kind).decode
             return
         self._document, self._classes = own.json_schema(), own.classes()
         validate, to_json = own.validator.validate_python, own.serializer.to_json
         self.plain = partial(self.plain, enc_hook=import_module("pydantic_core").to_jsonable_python)
-        self.from_plain, self.from_json = lambda value: validate(value, strict=False), own.validator.validate_json
+        self.from_plain = partial(validate, strict=False) if own.is_strict else validate  # a keyword costs 10 %
+        self.from_json = own.validator.validate_json
         self.to_json = lambda value: to_json(value, by_alias=True, warnings="error")
 
     def prepare(self, value: Any) -> Any:
@@ -143,16 +147,19 @@ class Model:
         return json.dumps({"$schema": _DIALECT} | root | ({"$defs": definitions} if definitions else {}))
 
 
-def _converter(kind: Any) -> Callable[[Any], Any]:
-    """`msgspec.convert` inspects a type in every call, unless it is a `Struct` or the field of one."""
-    convert = msgspec.convert
+def _converter(kind: Any, *, has_maps: bool) -> Callable[[Any], Any]:
+    """`msgspec.convert` inspects a type in every call, unless it is a `Struct` or the field of one.
+
+    Parsing a keyword takes it as long as converting five fields, and `str_keys` matters only for maps.
+    """
+    convert: Any = partial(msgspec.convert, str_keys=True) if has_maps else msgspec.convert
     if isinstance(kind, type(msgspec.Struct)):
-        return lambda value: convert(value, kind, str_keys=True)
+        return lambda value: convert(value, kind)
     holder: Any = msgspec.defstruct("Holder", [("value", kind)], array_like=True)
 
     def from_plain(value: Any) -> Any:
         try:
-            return convert((value,), holder, str_keys=True).value
+            return convert((value,), holder).value
         except msgspec.ValidationError as error:
             raise msgspec.ValidationError(str(error).replace(" - at `$[0]`", "").replace("`$[0]", "`$")) from None
 
@@ -177,16 +184,19 @@ def _marked(node: dict[str, Any]) -> dict[str, Any]:
     return node | {"title": DURATION} if node.get("format") == "duration" else node
 
 
-def _add_classes(info: Any, classes: dict[type, Attributes], seen: set[int]) -> None:
-    if id(info) in seen:
-        return
-    seen.add(id(info))
-    if isinstance(info, inspect.StructType | inspect.DataclassType):
-        tag = {info.tag_field: (info.tag,)} if isinstance(info, inspect.StructType) and info.tag_field else {}
-        classes[getattr(info.cls, "__origin__", info.cls)] = {f.encode_name: f.name for f in info.fields} | tag
-    inner = [getattr(info, name) for name in ("type", "item_type", "value_type") if hasattr(info, name)]
-    for part in (*inner, *(part for name in ("types", "item_types", "fields") for part in getattr(info, name, ()))):
-        _add_classes(part, classes, seen)
+def _parts(info: Any, found: dict[int, Any]) -> dict[int, Any]:
+    """Add a type and all types and fields within it, by their `id`."""
+    if id(info) not in found:
+        found[id(info)] = info
+        inner = [getattr(info, name) for name in ("type", "item_type", "value_type") if hasattr(info, name)]
+        for part in (*inner, *(part for name in ("types", "item_types", "fields") for part in getattr(info, name, ()))):
+            _parts(part, found)
+    return found
+
+
+def _attributes(info: inspect.StructType | inspect.DataclassType) -> Attributes:
+    tag: Attributes = {info.tag_field: (info.tag,)} if isinstance(info, inspect.StructType) and info.tag_field else {}
+    return {field.encode_name: field.name for field in info.fields} | tag
 
 
 def _add_time_formats(info: inspect.Type, node: Any, definitions: dict[str, Any], seen: set[tuple[str, Any]]) -> None:

@@ -59,6 +59,7 @@ class PydanticType:
         validator: pydantic's validator, which also accepts each field under the name that it is written with. With a
             `serialization_alias` or a `validation_alias`, the type's own validator would read the default instead.
         is_plain: Each field is written as its attribute holds it.
+        is_strict: A part of it is validated in strict mode, unless a call says otherwise.
         parses_json: A field is a `pydantic.Json`.
 
     Raises:
@@ -71,6 +72,7 @@ class PydanticType:
         schema = _copied(self.adapter.core_schema)
         self._nodes = nodes = list(_nodes(schema))
         self.parses_json = any(node.get("type") == "json" for node in nodes)
+        self.is_strict = any(node.get("strict") for node in nodes)
         self.is_plain = not self.parses_json and not any(map(_is_custom, nodes))
         self.validator, self.serializer = self.adapter.validator, self.adapter.serializer
         owners = [node for node in nodes if node.get("type") in _WITH_FIELDS]

@@ -21,8 +21,10 @@ F = TypeVar("F")
 Writer = Callable[[Codec, bytes], Write]
 """Returns the function that writes with a schema, after the prefix with its id."""
 Deserialize = Callable[[bytes], Any]
-Reader = Callable[[SchemaId, tuple[int, ...], int], Deserialize]
-"""Returns the function that reads with a schema. It gets the position of a Protobuf message type, and of the value."""
+Steps = tuple[Callable[[bytes, int], Any], Callable[[Any], Any] | None]
+"""The function that decodes data from an index on, and the one that converts its result, if any."""
+Reader = Callable[[SchemaId, tuple[int, ...]], Steps]
+"""Returns the steps that read with a schema. It gets the position of a Protobuf message type."""
 Register = Callable[[str], int]
 """Returns the id of the serde's schema in a subject. Blocking."""
 
@@ -71,10 +73,10 @@ def _kept(cache: dict[Any, F], key: Any, function: F) -> F:
 
 def _deserializer(schemas: Schemas, reader: Reader) -> Deserialize:
     """Return a function that finds the reader for data by its prefix: the id, and the position of a message type."""
-    readers: dict[bytes, Deserialize] = {}
+    readers: dict[bytes, tuple[Any, Any, int]] = {}
     size = 5  # of the last prefix. It is only a guess, and no prefix begins with another one
 
-    def find(data: bytes) -> Deserialize:
+    def find(data: bytes) -> tuple[Any, Any, int]:
         nonlocal size
         schema_id, payload = split_id(data)
         path, start = tuple[int, ...](), len(data) - len(payload)
@@ -84,9 +86,13 @@ def _deserializer(schemas: Schemas, reader: Reader) -> Deserialize:
             path, length = read_indexes(payload)
             start += length
         size = start
-        return readers.get(data[:start]) or _kept(readers, data[:start], reader(schema_id, path, start))
+        return readers.get(data[:start]) or _kept(readers, data[:start], (*reader(schema_id, path), start))
 
-    return taking_ids(lambda data: (readers.get(data[:size]) or find(data))(data))
+    def deserialize(data: bytes) -> Any:  # the only Python frame for most records
+        read, convert, start = readers.get(data[:size]) or find(data)
+        return read(data, start) if convert is None else convert(read(data, start))
+
+    return taking_ids(deserialize)
 
 
 def is_class(schema: Any) -> bool:
@@ -133,16 +139,16 @@ def _text(model: Model, kind: str) -> str:
     return model.json_schema()
 
 
-def _plain_reader(schemas: Schemas, text: str | None, id_: SchemaId, path: tuple[int, ...], start: int) -> Deserialize:
+def _plain_reader(schemas: Schemas, text: str | None, id_: SchemaId, path: tuple[int, ...]) -> Steps:
     codec: Any = schemas.codec(id_)
     read = codec.message_reader(path) if path else codec.read
     own: list[Any] = schemas.related(id_, text) if path and text else []  # only a registry can parse the text
     with suppress(IndexError, KeyError):
         read = own[0].reader_for(codec.message_type(path))
-    return lambda data: read(data, start)
+    return read, None
 
 
-def _class_reader(schemas: Schemas, model: Model, id_: SchemaId, path: tuple[int, ...], start: int) -> Deserialize:
+def _class_reader(schemas: Schemas, model: Model, id_: SchemaId, path: tuple[int, ...]) -> Steps:
     def numbers(message: str) -> dict[str, int]:
         versions: list[Any] = schemas.related(id_)
         return {name: number for version in versions for name, number in version.field_numbers(message).items()}
@@ -150,17 +156,16 @@ def _class_reader(schemas: Schemas, model: Model, id_: SchemaId, path: tuple[int
     codec: Any = schemas.codec(id_)
     adapt = adapter_of(codec.type_at(path) if path else codec.type, model, codec.format, numbers)
     read = codec.message_reader(path) if path else codec.reader(names_records=True)
-    from_plain, from_json = model.from_plain, model.from_json
     if adapt is not None:
-        return lambda data: from_plain(adapt(read(data, start)))
+        return read, lambda value: model.from_plain(adapt(value))
     if codec.format != "JSON" or codec.has_connect_types:
-        return lambda data: from_plain(read(data, start))
+        return read, model.from_plain
 
-    def read_json(data: bytes) -> Any:
+    def validated(data: bytes, start: int) -> bytes:
         read(payload := data[start:])
-        return from_json(payload)
+        return payload
 
-    return read_json
+    return validated, model.from_json
 
 
 def _generated(schemas: Schemas, kind: Any, subject: str | None, auto_register: bool) -> Functions:
@@ -194,17 +199,17 @@ def _generated(schemas: Schemas, kind: Any, subject: str | None, auto_register: 
             raise TypeError(f"{kind.__name__} expected, got {type(value).__name__}")
         return prefix + bytes(value.SerializeToString())
 
-    def read(start: int, data: bytes) -> Any:
+    def read(data: bytes, start: int) -> Any:
         try:
             return kind.FromString(data[start:])
         except DecodeError as error:
             raise ValueError(f"the bytes do not match their Protobuf schema: {error}") from None
 
-    def reader(schema_id: SchemaId, path: tuple[int, ...], start: int) -> Deserialize:
+    def reader(schema_id: SchemaId, path: tuple[int, ...]) -> Steps:
         codec: Any = schemas.codec(schema_id)
         if (written := codec.message_type(path).full_name) != name:
             raise ValueError(f"the record holds the message {written}, not {name}")
-        return partial(read, start)
+        return read, None
 
     def writer(_: Codec, prefix: bytes) -> Write:
         return partial(write, prefix + indexes)

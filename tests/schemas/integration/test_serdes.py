@@ -117,6 +117,16 @@ def test_a_class_evolves(broker: EmbeddedBroker, serde_of: Any) -> None:
         third.serialize(other(page=1))
 
 
+@pytest.mark.parametrize("serde_of", FORMATS)
+def test_a_strict_model_reads_what_it_writes(broker: EmbeddedBroker, serde_of: Any) -> None:
+    by_config = pydantic.create_model("Box", size=(Size, ...), __config__={"strict": True})
+    by_field = pydantic.create_model("Bag", size=(Size, pydantic.Field(strict=True)))
+    outer = pydantic.create_model("Parcel", box=(by_config, ...))
+    for value in (by_config(size=Size.SMALL), by_field(size=Size.SMALL), outer(box=by_config(size=Size.SMALL))):
+        serde = serde_of(broker.registry_url, type(value), subject=broker.create_topic())
+        assert serde.deserialize(serde.serialize(value)) == value
+
+
 def test_a_field_that_the_format_lacks_is_named() -> None:
     @dataclass
     class Loose:
