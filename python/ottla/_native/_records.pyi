@@ -177,6 +177,9 @@ class RecordSlice:
     def by_partition(self) -> list[tuple[int, RecordSlice]]:
         """Split the slice wherever the partition changes. Returns each part with its partition."""
 
+    def has_header(self, name: str) -> bool:
+        """Return whether any record has a header with this name."""
+
     def json_lines(self) -> bytes:
         """Return the values, one per line, with `{}` for a null value."""
 

@@ -134,6 +134,12 @@ impl RecordSlice {
             .collect()
     }
 
+    fn has_header(&self, name: &str) -> bool {
+        self.rows().any(|(_, record)| {
+            !record.headers.is_empty() && record.headers.iter().any(|(key, _)| key == name.as_bytes())
+        })
+    }
+
     fn json_lines<'py>(&self, py: Python<'py>) -> Bound<'py, PyBytes> {
         let mut lines = Vec::new();
         for (_, record) in self.rows() {

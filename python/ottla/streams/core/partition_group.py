@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
-from itertools import chain, compress
-from operator import attrgetter, itemgetter
+from itertools import compress
 from typing import Any, Final, NamedTuple, TypeAlias
 
 from ottla._common import fast_json
@@ -293,11 +292,10 @@ def _with_schema_ids(
     records: RecordSlice | Sequence[SourceRecord], names: frozenset[str]
 ) -> RecordSlice | Sequence[SourceRecord]:
     """Move schema ids from these headers into the keys and values. A header would be wrong for the output's schema."""
-    sources = source_records(records) if isinstance(records, RecordSlice) else records
-    if names.isdisjoint(map(itemgetter(0), chain.from_iterable(filter(None, map(attrgetter("headers"), sources))))):
+    if isinstance(records, RecordSlice) and not any(map(records.has_header, names)):
         return records
     moved = []
-    for record in sources:
+    for record in source_records(records) if isinstance(records, RecordSlice) else records:
         ids = [header for header in record.headers if header[0] in names]
         key = None if record.key is None else framed(record.key, ids, is_key=True)
         value = None if record.value is None else framed(record.value, ids)
