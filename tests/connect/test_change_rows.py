@@ -6,7 +6,7 @@ import json
 import random
 from contextlib import suppress
 from dataclasses import asdict, fields
-from datetime import datetime
+from datetime import datetime, timedelta
 from decimal import Decimal
 from typing import Any
 
@@ -22,6 +22,11 @@ from ottla.connect.connectors.postgresql.pgoutput import Unavailable
 from ottla.connect.runtime.parts import Parts, make_parts
 
 DEBEZIUM = "io.debezium.connector.postgresql.PostgresConnector"
+TIMESTAMPS = [
+    *(str(datetime.min + step * timedelta(days=731, seconds=3727, microseconds=10_007)) for step in range(4995)),
+    *(f"{day} 00:00:00.5" for day in ("1900-02-28", "1900-03-01", "2000-02-29", "9999-12-31", "0000-01-01")),
+    *("2023-02-29 00:00:00", "2024-01-01 24:00:00", "2024-01-01 00:00:60", "2024-01-01 00:00:00.", "2024-01-01"),
+]
 
 
 def numeric(precision: int, scale: int) -> SqlType:
@@ -31,10 +36,11 @@ def numeric(precision: int, scale: int) -> SqlType:
 @pytest.mark.parametrize(
     ("kind", "texts"),
     [
-        (SqlType("int8", -1), ["-9223372036854775808", "0", None]),
+        (SqlType("int8", -1), ["-9223372036854775808", "9223372036854775808", "0", "", None]),
         (numeric(10, 2), ["-1.28", "0.00", Unavailable("large")]),
         (SqlType("timestamp", 3), ["1969-12-31 23:59:59.999", "infinity", "20240-01-01 00:00:00"]),
         (SqlType("timestamp", -1), ["2024-02-29 01:02:03.000004", "0001-01-01 00:00:00 BC"]),
+        *((SqlType("timestamp", digits), TIMESTAMPS) for digits in (3, 6)),
         (SqlType("text", -1), ["a", None, Unavailable("large")]),
     ],
 )

@@ -92,3 +92,9 @@ def test_numbers_and_times_of_all_sizes(style: Style) -> None:
 
 def test_a_string_never_becomes_a_number() -> None:
     assert write_json(["\x001\x00", Decimal("1.50")]) == b'["\\u00001\\u0000",1.50]'
+
+
+def test_fields_are_written_in_the_order_of_the_schema() -> None:
+    write = writer(struct(dict.fromkeys("abc", optional(INT8))), Style())
+    assert write({"a": 1, "b": 2, "c": 3}) == write({"c": 3, "b": 2, "x": 0, "a": 1}) == b'{"a":1,"b":2,"c":3}'
+    assert write({"a": 1, "c": 3}) == b'{"a":1,"b":null,"c":3}'

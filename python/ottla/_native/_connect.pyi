@@ -27,7 +27,8 @@ class RowConverter:
     ) -> Self:
         """A column is a name, a conversion and a shortcut: the functions to chain for a value of exactly that type.
 
-        If one of them raises an exception, the conversion gets the value.
+        A number in place of a function parses a timestamp such as `2026-01-02 03:04:05.6`, to units of so many µs since
+        1970. If a step fails, the conversion gets the value.
         """
 
     def convert(self, values: Iterable[Any]) -> dict[str, Any]: ...

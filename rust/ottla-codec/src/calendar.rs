@@ -30,6 +30,12 @@ impl Date {
         ))
     }
 
+    /// Returns the days since 1970-01-01.
+    pub fn days(self) -> i64 {
+        let (year, month) = (i64::from(self.0) - i64::from(self.1 < 3), (i64::from(self.1) + 9) % 12);
+        365 * year + year / 4 - year / 100 + year / 400 + (153 * month + 2) / 5 + i64::from(self.2) - 719_469
+    }
+
     /// Returns the date if it exists.
     pub fn checked(year: i64, month: i64, day: i64) -> Option<Self> {
         let is_leap = year % 4 == 0 && (year % 100 != 0 || year % 400 == 0);

@@ -1,12 +1,13 @@
 //! Writes the JSON of a Connect value by the plan of its schema. Python's encoder defines the format and the errors: each
 //! node of the plan has a function of it, which gets the values that are not ordinary.
 
+use ottla_codec::calendar::{DAY_US, Date};
 use pyo3::exceptions::PyValueError;
+use pyo3::ffi;
 use pyo3::prelude::*;
 use pyo3::types::{PyBool, PyBytes, PyDict, PyFloat, PyInt, PyList, PyString, PyType};
 
 const BASE64: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
-const DAY_US: i64 = 86_400_000_000;
 
 enum Kind {
     Integer {
@@ -89,9 +90,10 @@ impl Node {
             out.extend_from_slice(null);
         } else if let (Kind::Struct(fields), Ok(values)) = (&self.kind, value.cast_exact::<PyDict>()) {
             out.push(b'{');
+            let mut position = 0;
             for (name, label, node) in fields {
                 out.extend_from_slice(label);
-                node.write(&values.get_item(name)?.unwrap_or_else(|| py.None().into_bound(py)), out)?;
+                node.write(&field(values, name, &mut position)?, out)?;
             }
             out.push(b'}');
         } else if let (Kind::Array(node), Ok(items)) = (&self.kind, value.cast_exact::<PyList>()) {
@@ -131,6 +133,19 @@ impl Node {
         }
         Some(())
     }
+}
+
+/// Returns a dict's value, or None. Most dicts have the order of their schema, and then need no lookup.
+#[inline]
+fn field<'py>(values: &Bound<'py, PyDict>, name: &Py<PyString>, position: &mut isize) -> PyResult<Bound<'py, PyAny>> {
+    let (py, mut key, mut value) = (values.py(), std::ptr::null_mut(), std::ptr::null_mut());
+    // SAFETY: the dict is live, the call checks the position, and the borrowed value is owned before other code runs.
+    unsafe {
+        if ffi::PyDict_Next(values.as_ptr(), position, &raw mut key, &raw mut value) != 0 && key == name.as_ptr() {
+            return Ok(Bound::from_borrowed_ptr(py, value));
+        }
+    }
+    Ok(values.get_item(name)?.unwrap_or_else(|| py.None().into_bound(py)))
 }
 
 #[inline]
@@ -190,13 +205,9 @@ fn write_decimal(text: &str, scale: usize, format: DecimalFormat, out: &mut Vec<
     Some(())
 }
 
-/// Writes ISO 8601 as Python's `isoformat` does. The date is computed as in Howard Hinnant's `civil_from_days`.
+/// Writes ISO 8601 as Python's `isoformat` does.
 fn write_moment(days: i64, clock_us: Option<i64>, out: &mut Vec<u8>) -> Option<()> {
-    let shifted = (-719_162..=2_932_896).contains(&days).then(|| days + 719_468)?; // the years 1 to 9999
-    let day_of_era = shifted % 146_097;
-    let year_of_era = (day_of_era - day_of_era / 1460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
-    let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
-    let since_march = (5 * day_of_year + 2) / 153;
+    let Date(year, month, day) = Date::from_days(days)?;
     let mut put = |separator: u8, number: i64, digits: u32| {
         out.push(separator);
         out.extend(
@@ -205,9 +216,9 @@ fn write_moment(days: i64, clock_us: Option<i64>, out: &mut Vec<u8>) -> Option<(
                 .map(|place| b'0' + (number as u32 / 10_u32.pow(place) % 10) as u8),
         );
     };
-    put(b'"', shifted / 146_097 * 400 + year_of_era + since_march / 10, 4);
-    put(b'-', (since_march + 2) % 12 + 1, 2);
-    put(b'-', day_of_year - (153 * since_march + 2) / 5 + 1, 2);
+    put(b'"', year.into(), 4);
+    put(b'-', month.into(), 2);
+    put(b'-', day.into(), 2);
     if let Some(us) = clock_us {
         put(b'T', us / 3_600_000_000, 2);
         put(b':', us / 60_000_000 % 60, 2);

@@ -5,10 +5,13 @@
 
 use std::fmt::Write;
 
+use ottla_codec::calendar::{DAY_US, Date};
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDict, PyInt, PyList, PyString, PyTuple, PyType};
 use smallvec::SmallVec;
+
+use crate::streams::serdes::call;
 
 type Value<'py> = Bound<'py, PyAny>;
 type Values<'py> = SmallVec<[Value<'py>; 16]>;
@@ -117,7 +120,7 @@ impl Decoder {
 
     fn decode<'py>(&self, py: Python<'py>, mut data: &[u8]) -> PyResult<Value<'py>> {
         let then = |function: &Option<Py<PyAny>>, value| match function {
-            Some(function) => function.bind(py).call1((value,)),
+            Some(function) => call(function.bind(py), [&value]),
             None => Ok(value),
         };
         match self {
@@ -221,6 +224,41 @@ impl MySqlRows {
     }
 }
 
+/// Parses `2026-01-02 03:04:05`, with up to six more digits after a point, to microseconds since 1970.
+fn timestamp_us(text: &[u8]) -> Option<i64> {
+    let number = |digits: &[u8]| {
+        digits.iter().try_fold(0, |number, &byte| {
+            Some(number * 10 + i64::from(char::from(byte).to_digit(10)?))
+        })
+    };
+    let (whole, fraction) = text.split_first_chunk::<19>()?;
+    let us = match fraction {
+        [] => 0,
+        [b'.', digits @ ..] if (1..=6).contains(&digits.len()) => number(digits)? * 10_i64.pow(6 - digits.len() as u32),
+        _ => return None,
+    };
+    let part = |at: usize, separator: u8, limit: i64| {
+        number(&whole[at + 1..at + 3]).filter(|&number| whole[at] == separator && number < limit)
+    };
+    let date = Date::checked(number(&whole[..4])?, part(4, b'-', 13)?, part(7, b'-', 32)?)?;
+    let seconds = (part(10, b' ', 24)? * 60 + part(13, b':', 60)?) * 60 + part(16, b':', 60)?;
+    Some(date.days() * DAY_US + seconds * 1_000_000 + us)
+}
+
+/// Applies a step of a shortcut: a function, or the unit in microseconds of the number for a timestamp's text.
+#[inline]
+fn apply<'py>(step: &Value<'py>, value: &Value<'py>) -> Option<Value<'py>> {
+    let (py, text) = (value.py(), || value.cast_exact::<PyString>().ok()?.to_str().ok());
+    let number = if let Ok(unit_us) = step.cast_exact::<PyInt>() {
+        timestamp_us(text()?.as_bytes())?.checked_div_euclid(unit_us.extract().ok()?)?
+    } else if step.is(py.get_type::<PyInt>()) {
+        text()?.parse().ok()?
+    } else {
+        return call(step, [value]).ok();
+    };
+    Some(PyInt::new(py, number).into_any())
+}
+
 type Shortcut = (Py<PyType>, Vec<Py<PyAny>>);
 type Column = (Py<PyString>, Option<Py<PyAny>>, Option<Shortcut>);
 
@@ -261,12 +299,11 @@ impl RowConverter {
             let quick = steps.and_then(|steps| {
                 steps
                     .iter()
-                    .try_fold(value.clone(), |value, step| step.bind(py).call1((value,)))
-                    .ok()
+                    .try_fold(value.clone(), |value, step| apply(step.bind(py), &value))
             });
             let converted = match (quick, convert) {
                 (Some(converted), _) => converted,
-                (None, Some(convert)) => convert.bind(py).call1((value,))?,
+                (None, Some(convert)) => call(convert.bind(py), [&value])?,
                 (None, None) => value,
             };
             row.set_item(name, converted)?;

@@ -16,10 +16,10 @@ Row = Mapping[str, Any]
 Operation = Literal["r", "c", "u", "d", "t"]
 """Read by the snapshot, created, updated, deleted, truncated."""
 Converter = Callable[[Any], Any]
-Shortcut = tuple[type, Sequence[Converter]]
+Shortcut = tuple[type, Sequence[Converter | int]]
 """A type of driver values, and built-in functions that do the work of a column's `convert` for them, one after another.
 
-They save the frames of Python functions. `convert` gets the values for which one raises an exception.
+They save the frames of Python functions. `convert` gets the values for which one fails. See `RowConverter`.
 """
 
 UNAVAILABLE: Final = "__debezium_unavailable_value"

@@ -42,13 +42,10 @@ MILLISECOND: Final = timedelta(milliseconds=1)
 _EXACT: Final = Context(prec=200_000)
 
 
-def epoch_steps(schema: Schema) -> list[Converter]:
-    """Return the steps of a `Shortcut` from a naive `datetime` to a number of this schema, if it is a timestamp."""
+def timestamp_unit_us(schema: Schema) -> int:
+    """Return the unit of a timestamp without a time zone. It is 0 for nanoseconds and for other schemas."""
     logical = LOGICAL.get(schema.name)
-    if logical is None or logical.kind != "local-timestamp" or logical.unit_ns < US:
-        return []
-    unit = logical.unit_ns // US * MICROSECOND
-    return [EPOCH.__rsub__, unit.__rfloordiv__]  # type: ignore[attr-defined]
+    return logical.unit_ns // US if logical and logical.kind == "local-timestamp" else 0
 
 
 def iso(value: datetime) -> str:

@@ -42,7 +42,7 @@ from ottla.connect.connectors.changes.types import (
     Modes,
     clock_text,
     enum_schema,
-    epoch_steps,
+    timestamp_unit_us,
     zero,
 )
 from ottla.connect.convert.json_values import encoder
@@ -136,7 +136,8 @@ class Column:
 
     @cached_property
     def shortcut(self) -> Shortcut | None:
-        return (datetime, steps) if (steps := epoch_steps(self.schema)) else None
+        unit: Any = timestamp_unit_us(self.schema) * MICROSECOND
+        return (datetime, [EPOCH.__rsub__, unit.__rfloordiv__]) if unit else None  # type: ignore[attr-defined]
 
     @cached_property
     def convert(self) -> Converter | None:

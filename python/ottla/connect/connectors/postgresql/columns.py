@@ -6,7 +6,6 @@ import json
 import re
 from contextlib import suppress
 from dataclasses import replace
-from datetime import datetime
 from decimal import Decimal
 from typing import Any, Final, NamedTuple
 
@@ -31,7 +30,7 @@ from ottla.connect.connectors.changes.types import (
     Modes,
     Type,
     enum_schema,
-    epoch_steps,
+    timestamp_unit_us,
     unavailable,
     zero,
 )
@@ -203,5 +202,4 @@ def column(
         except (ValueError, ArithmeticError):
             return text
 
-    steps = epoch_steps(schema)
-    return PlainColumn(name, schema, convert, (str, [datetime.fromisoformat, *steps] if steps else [parse]))
+    return PlainColumn(name, schema, convert, (str, [timestamp_unit_us(schema) or parse]))
