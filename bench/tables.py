@@ -31,7 +31,7 @@ from bench.servers import Ottla
 from ottla.cli.tables import app
 from ottla.client import NewTopic, TopicPartition, serializers
 from ottla.client.sync import Admin, Producer
-from ottla.connect.api import SinkRecord
+from ottla.connect.api import Position, SinkRecord
 from ottla.connect.connectors.changes.envelope import UNAVAILABLE
 from ottla.connect.connectors.iceberg.config import IcebergConfig
 from ottla.connect.connectors.iceberg.task import IcebergTask
@@ -138,13 +138,13 @@ class Feeder:
         """Commit keys and values, and return the CPU time in seconds."""
         records = []
         for offset, (key, value) in enumerate(pairs, self._offset):
-            raw = SimpleNamespace(key=b"%d" % key, partition=0, offset=offset, headers=())
+            raw = SimpleNamespace(key=b"%d" % key, value=None, partition=0, offset=offset, headers=())
             place: dict[str, Any] = {"topic": "t", "original_topic": "t", "original_partition": 0, "offset": offset}
             records.append(SinkRecord(key=raw.key, value=value, consumed=raw, **place))
         self._offset += len(records)
         began_s = time.process_time()
         self.task.put(records)
-        self.task.advance({TopicPartition("t", 0): self._offset})
+        self.task.advance({TopicPartition("t", 0): Position(self._offset)})
         self.task.flush()
         return time.process_time() - began_s
 
