@@ -57,6 +57,8 @@ sequence number of the oldest. It has the form of a UUID, because SeaweedFS's ta
 ROW_GROUP_BYTES: Final = 32 << 20
 KEYED_COLUMN_BYTES: Final = 256 << 10
 """The size of the largest column in a row group of an upsert table. Reading one unchanged value decodes that much."""
+_READ_AHEAD_BYTES: Final = 32 << 10
+"""Saves the request for a row group's keys, which follow its values."""
 _BOUND_BYTES_MAX: Final = 64
 _BOUNDS: Final = {"INT32": struct.Struct("<i"), "INT64": struct.Struct("<q"), "BOOLEAN": struct.Struct("?")}
 _ALIASES: Final = re.compile(r"^(?:(file):/+|(s3)[an]?://|/)")
@@ -149,6 +151,7 @@ class _Ranges(io.RawIOBase):
 
     def __init__(self, store: Store, key: str, size_bytes: int) -> None:
         self._store, self._key, self._size_bytes, self._position = store, key, size_bytes, 0
+        self._start, self._content = 0, memoryview(b"")
 
     def readable(self) -> bool:
         return True
@@ -165,8 +168,13 @@ class _Ranges(io.RawIOBase):
 
     def read(self, size: int = -1) -> bytes:
         start = self._position
-        self._position = self._size_bytes if size < 0 else min(self._size_bytes, start + size)
-        return bytes(self._store.get(self._key, (start, self._position)).content) if self._position > start else b""
+        end = self._position = self._size_bytes if size < 0 else min(self._size_bytes, start + size)
+        if end <= start:
+            return b""
+        if start < self._start or end > self._start + len(self._content):
+            wanted = start, min(self._size_bytes, end + _READ_AHEAD_BYTES)
+            self._start, self._content = start, self._store.get(self._key, wanted).content
+        return bytes(self._content[start - self._start : end - self._start])
 
 
 class _Buffer(io.BytesIO):
