@@ -8,6 +8,7 @@ from contextlib import suppress
 from pathlib import Path
 
 import pytest
+from obstore.exceptions import GenericError
 
 from ottla._objects.cloud import CloudStore
 from ottla._objects.directory import DirectoryStore
@@ -119,3 +120,9 @@ def test_an_invalid_environment_variable_is_named(monkeypatch: pytest.MonkeyPatc
     assert "secret" not in str(raised.value)
     options = {"endpoint": "http://127.0.0.1:1", "access_key_id": "id", "secret_access_key": "other"}
     open_store("s3://bucket/prefix", options=options)
+
+
+def test_an_invalid_bucket_name_is_no_outage() -> None:
+    store = CloudStore("memory:///", timeout_s=1, options={})
+    with pytest.raises(StoreRejected, match="InvalidBucketName"), store.explained("read", "key"):
+        raise GenericError("400 Bad Request: <Error><Code>InvalidBucketName</Code></Error>")

@@ -18,7 +18,7 @@ from ottla._objects.store import ConditionFailed, Fetched, Listed, ObjectMissing
 
 _REJECTIONS: Final = re.compile(
     "(NoSuchBucket|ContainerNotFound|InvalidAccessKeyId|SignatureDoesNotMatch|AccessDenied|AuthenticationFailed"
-    "|AuthorizationHeaderMalformed|NotImplemented|QuotaExceeded|StorageFull)</Code>"
+    "|InvalidBucketName|AuthorizationHeaderMalformed|NotImplemented|QuotaExceeded|StorageFull)</Code>"
 )
 _QUERY: Final = re.compile(r"(https?://[^\s?]+)\?\S+")
 """A URL's query, which may hold a signature."""

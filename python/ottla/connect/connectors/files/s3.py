@@ -17,6 +17,7 @@ from ottla.connect.connectors.http_sink import check_url
 from ottla.connect.settings import other_security_keys
 
 _REMEDIES: Final = {
+    "InvalidBucketName": "check s3.bucket.name",
     "NoSuchBucket": "create the bucket, or check s3.bucket.name",
     "InvalidAccessKeyId": "check aws.access.key.id",
     "SignatureDoesNotMatch": "check aws.secret.access.key",
