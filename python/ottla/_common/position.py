@@ -11,6 +11,8 @@ from typing import Final, NamedTuple
 
 RESTORE_EPOCH_STEP: Final = 100_000
 """A restore raises each partition's leader epoch by at least this much."""
+CLUSTER_REPLACED: Final = "A cluster was restored from its bucket, and has taken it over."
+"""What the old cluster's brokers report as the bucket's error."""
 
 
 class Position(NamedTuple):

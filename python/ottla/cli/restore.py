@@ -107,11 +107,13 @@ def _loss(topic: TopicReport) -> str:
 
 
 def _print_warnings(restored: Restored) -> None:
-    lacking = *restored.empty_topics, *restored.tiered_topics, *restored.incomplete_topics
+    tiered = [each.topic for each in restored.by_topic if each.loses and each.topic in restored.tiered_topics]
+    lacking = *restored.empty_topics, *tiered, *restored.incomplete_topics
     for text, topics in {
         "Neither tiered nor diskless, and therefore empty": restored.empty_topics,
-        "Tiered, and therefore without the records that were not uploaded yet": restored.tiered_topics,
+        "Tiered, and therefore without the records that were not uploaded yet": tiered,
         "May lack records that compaction, retention or deletion has removed since": restored.incomplete_topics,
+        "Down to one replica. After adding brokers, run `ottla topics set-replicas` for": restored.replicated_topics,
         "Streams applications compute wrong results from incomplete state. Run `ottla streams reset` for those of": (
             sorted({topic for topic in lacking if topic.endswith("-changelog")})
         ),

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
+from ottla._common.position import CLUSTER_REPLACED
 from ottla._protocol.messages.describe_log_dirs import RemotePartition
 from ottla.console.formatting import counted, duration, number, size
 from ottla.console.snapshot import ClusterSnapshot, Finding
@@ -26,6 +27,12 @@ def _of_brokers(snapshot: ClusterSnapshot) -> Iterator[Finding]:
 
 def of_bucket(snapshot: ClusterSnapshot, topic: str | None = None, index: int | None = None) -> Iterator[Finding]:
     """Yield the findings for the whole cluster, or for one topic or partition, which then include its figures."""
+    if any(bucket.error == CLUSTER_REPLACED for bucket in snapshot.buckets.values()):
+        why = f"{CLUSTER_REPLACED}\nThis one rejects writes to tiered and diskless topics, and is no longer backed up."
+        yield Finding(
+            "bad", "This cluster has been replaced", why, "Move the clients to that cluster, and stop this one."
+        )
+        return
     chosen = {
         (at, broker_id): remote
         for (at, broker_id), remote in snapshot.remote.items()
@@ -36,7 +43,8 @@ def of_bucket(snapshot: ClusterSnapshot, topic: str | None = None, index: int | 
     for (at, broker_id), remote in chosen.items():
         if remote.error:
             what = f"{at} has a problem with the bucket on broker {broker_id}"
-            yield Finding("bad", what, remote.error, "Restore the object, or free the disk.", topic=at.topic)
+            remedy = "If an object is missing or corrupt, put it back. If the disk is full, free space."
+            yield Finding("bad", what, remote.error, remedy, topic=at.topic)
         elif remote.is_waiting:
             why = f"Its new leader, broker {broker_id}, serves nothing until it has taken over from the bucket."
             yield Finding("warning", f"{at} is waiting for the bucket", why, _REMEDY, topic=at.topic)

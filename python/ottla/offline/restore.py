@@ -85,7 +85,7 @@ from ottla.offline.restore_records import (
     tail_of,
 )
 from ottla.offline.restore_repair import Repairs, repair
-from ottla.offline.restore_report import Restored, ServiceState, TopicReport, access_changes
+from ottla.offline.restore_report import Restored, ServiceState, TopicReport, access_changes, replicated_topics
 
 T = TypeVar("T")
 
@@ -526,7 +526,7 @@ def _describe(plan: _Plan, *, is_past: bool) -> None:
             loses=loses,
         )
         restored.by_topic.append(report)
-    restored.topics = list(topics)
+    restored.topics, restored.replicated_topics = list(topics), sorted(replicated_topics(plan.image) & topics.keys())
     restored.topic_settings = {name: topic.kept for name, topic in topics.items() if topic.kept}
     restored.acls = len(plan.image.records_by_key(AccessControlEntryRecord))
     restored.by_group = plan.state.groups(plan.ends())

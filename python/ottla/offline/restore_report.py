@@ -89,6 +89,8 @@ class Restored:
     """The static settings with which to start the node: the bucket, and the old brokers' defaults and expiry times."""
     is_secured: bool = False
     """Whether the old brokers had TLS, logins or an authorizer. The bucket does not hold those settings."""
+    replicated_topics: list[str] = field(default_factory=list)
+    """Those of `topics` that had several replicas. They now have one, also after brokers are added."""
     acls: int = 0
     lowered_offsets: int = 0
     aborted_transactions: int = 0
@@ -217,6 +219,10 @@ class ServiceState:
             outcome = problem if broken else "It continues from its committed offsets."
             found.append(ApplicationReport(application=name, kind="connector", is_intact=not broken, outcome=outcome))
         return found
+
+
+def replicated_topics(image: MetadataImage) -> set[str]:
+    return {t.name for t in image.topics.values() if any(len(p.replicas) > 1 for p in t.partitions.values())}
 
 
 def access_changes(then: MetadataImage, now: MetadataImage) -> list[str]:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from ottla._common.extras import MissingExtra
+from ottla._common.position import CLUSTER_REPLACED
 from ottla._native import DataPlane
 from ottla._objects.opening import open_store
 from ottla._protocol.messages.describe_log_dirs import BucketUse, RemotePartition
@@ -62,7 +63,7 @@ class Remote:
             failed_requests=usage.failures.total(),
             copy_limit=copies.rate() * copies.is_limiting,
             fetch_limit=fetches.rate() * fetches.is_limiting,
-            error=usage.trouble(),
+            error=CLUSTER_REPLACED if self._context.janitor.replaced.is_set() else usage.trouble(),
         )
 
     def families(self) -> list[Family]:
