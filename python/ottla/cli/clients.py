@@ -8,7 +8,9 @@ from contextlib import asynccontextmanager, suppress
 
 import anyio
 
+from ottla.cli.output import print_notice
 from ottla.client import Admin, ConnectionLost
+from ottla.client._admin.coordinators import coordinator_leaders
 from ottla.client._network.network import parse_servers
 from ottla.client._network.protocol_detection import EXPECTS_TLS, detect_protocol
 from ottla.client.lowlevel import Network
@@ -51,6 +53,14 @@ async def open_admin(servers: str, *, topics: Collection[str] = (), group: str |
                 known = [found.group_id for found in await admin.groups.list_groups()]
                 raise KafkaError(error.code, f"{error}{_near(group, known)}") from error
             raise
+
+
+async def warn_if_incomplete(admin: Admin, topic: str) -> None:
+    """Print a notice if a listing omits what an offline partition of this internal topic holds."""
+    try:
+        await coordinator_leaders(admin.network, topic)
+    except KafkaError as error:
+        print_notice(f"the list may be incomplete: {error}")
 
 
 @asynccontextmanager

@@ -7,7 +7,8 @@ from typing import Annotated, Any
 
 import typer
 
-from ottla.cli.clients import open_admin
+from ottla._common.topics import CONSUMER_OFFSETS
+from ottla.cli.clients import open_admin, warn_if_incomplete
 from ottla.cli.completion import complete_groups, complete_topics
 from ottla.cli.options import BOOTSTRAP_DEFAULT, AsJson, Bootstrap
 from ottla.cli.output import print_done, print_json, print_rows, run
@@ -58,6 +59,7 @@ def list_groups(
 
     async def main() -> list[dict[str, Any]]:
         async with open_admin(bootstrap_server) as admin:
+            await warn_if_incomplete(admin, CONSUMER_OFFSETS)
             return [
                 {"group": g.group_id, "type": g.kind, "state": g.state, "protocol_type": g.protocol_type}
                 for g in await admin.groups.list_groups(states=state or (), kinds=kind or ())

@@ -207,7 +207,7 @@ async def _reset(
 ) -> list[str]:
     """Reset an application and return the actions. Raise `KafkaError` if it has running members."""
     done = []
-    groups = await admin.groups.list_groups()
+    groups = await admin.groups.list_groups(complete=True)  # an omitted application would lose its topics
     if any(g.group_id == application_id and g.state.lower() not in ("empty", "dead") for g in groups):
         raise KafkaError(
             ErrorCode.NON_EMPTY_GROUP, f"application {application_id} has running members: stop them first"

@@ -10,7 +10,8 @@ from typing import Annotated, Any
 import typer
 
 from ottla._common.topic_partition import TopicPartition
-from ottla.cli.clients import open_admin
+from ottla._common.topics import TRANSACTION_STATE
+from ottla.cli.clients import open_admin, warn_if_incomplete
 from ottla.cli.completion import complete_topics, complete_transactional_ids
 from ottla.cli.options import BOOTSTRAP_DEFAULT, AsJson, Bootstrap
 from ottla.cli.output import print_json, print_rows, run
@@ -74,6 +75,7 @@ def list_transactions(
 
     async def main() -> list[dict[str, Any]]:
         async with open_admin(bootstrap_server) as admin:
+            await warn_if_incomplete(admin, TRANSACTION_STATE)
             found = await admin.transactions.list_transactions(
                 states=state or (),
                 pattern=pattern,

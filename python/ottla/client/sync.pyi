@@ -867,15 +867,19 @@ class Offsets:
 
 class Groups:
     """The blocking version of `ottla.client.GroupsClient`."""
-    def list_groups(self, *, states: Collection[str] = (), kinds: Collection[str] = ()) -> list[GroupListing]:
+    def list_groups(
+        self, *, states: Collection[str] = (), kinds: Collection[str] = (), complete: bool = False
+    ) -> list[GroupListing]:
         """List the groups of all brokers, ordered by id (ListGroups).
 
         Args:
             states: Only groups in these states, such as `"Stable"` (KIP-518).
             kinds: Only groups of these types, such as `"consumer"` (KIP-848).
+            complete: Wait for every partition of `__consumer_offsets` to have a leader. Otherwise the groups of an
+                offline partition are omitted, as in Kafka. It has no effect without `Describe` on that topic.
 
         Raises:
-            KafkaError: A broker rejected the request or did not respond.
+            KafkaError: A broker rejected the request or did not respond, or a partition stayed offline.
         """
     def describe(self, group_id: str) -> GroupDescription:
         """Return the state and members of a group of any type.
@@ -948,6 +952,7 @@ class Transactions:
         producer_ids: Collection[int] = (),
         older_than_ms: int = -1,
         pattern: str | None = None,
+        complete: bool = False,
     ) -> list[TransactionListing]:
         """List the transactional ids of all brokers, ordered by id (ListTransactions).
 
@@ -956,9 +961,11 @@ class Transactions:
             producer_ids: Only ids with these producer ids.
             older_than_ms: Only transactions that have been running for longer than this (KIP-994).
             pattern: Only ids that fully match this regular expression.
+            complete: Fail unless every partition of `__transaction_state` has a leader. Otherwise the ids of an
+                offline partition are omitted, as in Kafka. It has no effect without `Describe` on that topic.
 
         Raises:
-            KafkaError: A state is unknown, or a broker rejected the request.
+            KafkaError: A state is unknown, a broker rejected the request, or a partition is offline.
         """
     def describe(self, transactional_id: str) -> TransactionDescription:
         """Return the state and partitions of a transactional id (DescribeTransactions).

@@ -181,6 +181,11 @@ def of_transaction(snapshot: ClusterSnapshot, transaction: OpenTransaction, now_
     partition, start = producer.partition, producer.transaction_start_offset
     what = f"The last stable offset of {partition} is stuck at {start}"
     blocked = f"read_committed consumers cannot see {counted(transaction.blocked_records, 'record')}"
+    if transaction.coordinator_error:
+        why = f"Producer {producer.producer_id} opened a transaction {duration(age_ms)} ago, so {blocked}."
+        why += f"\nIts coordinator may be unavailable: {transaction.coordinator_error}."
+        remedy = "Do not abort it: the coordinator ends it when it is back, and may commit it."
+        return Finding("bad", what, why, remedy, topic=partition.topic)
     severity: Severity
     if known is None:
         severity = "bad"

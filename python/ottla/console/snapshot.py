@@ -182,6 +182,8 @@ class OpenTransaction:
     """The coordinator's description. None if no coordinator has it open in this partition, so that it hangs."""
     since_ms: int
     blocked_records: int
+    coordinator_error: str = ""
+    """Why not all coordinators could be queried. It is then unknown whether the transaction hangs."""
 
 
 @dataclass(slots=True)

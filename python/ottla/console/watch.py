@@ -240,7 +240,15 @@ class Watcher:
 
         if (producer := await holder()) is None:
             return None
-        for listing in await transactions.list_transactions(producer_ids=[producer.producer_id]):
+        coordinator_error, ids = "", [producer.producer_id]
+        try:
+            listings = await transactions.list_transactions(producer_ids=ids)
+            listings = listings or await transactions.list_transactions(producer_ids=ids, complete=True)
+        except KafkaError as error:
+            if error.code not in (ErrorCode.COORDINATOR_NOT_AVAILABLE, ErrorCode.COORDINATOR_LOAD_IN_PROGRESS):
+                raise
+            coordinator_error, listings = str(error), []
+        for listing in listings:
             known = await transactions.describe(listing.transactional_id)
             if partition in known.partitions:
                 since_ms = known.start_timestamp_ms or producer.last_timestamp_ms
@@ -248,7 +256,8 @@ class Watcher:
         if await holder() is None:  # the transaction ended during the requests to its coordinator
             return None
         since_ms = await self._timestamp_ms(partition, offset) or -1
-        return OpenTransaction(producer, None, since_ms if since_ms > 0 else producer.last_timestamp_ms, end - offset)
+        since_ms = since_ms if since_ms > 0 else producer.last_timestamp_ms
+        return OpenTransaction(producer, None, since_ms, end - offset, coordinator_error)
 
     async def _timestamp_ms(self, partition: TopicPartition, offset: int) -> int | None:
         return first_timestamp_ms((await fetch(self._network, partition, offset, bytes_max=PEEK_BYTES)).records or b"")

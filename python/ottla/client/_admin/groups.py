@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping
+from contextlib import nullcontext
 from dataclasses import dataclass
 from typing import Any
 
 from ottla._common.topic_partition import TopicPartition
+from ottla._common.topics import CONSUMER_OFFSETS
 from ottla._protocol.messages import alter_share_group_offsets as altering
 from ottla._protocol.messages.delete_groups import DeleteGroupsRequest, DeleteGroupsResponse
 from ottla._protocol.messages.delete_share_group_offsets import (
@@ -28,6 +30,7 @@ from ottla._protocol.messages.offset_delete import (
 )
 from ottla._protocol.messages.streams_group_heartbeat import StreamsGroupHeartbeatRequest
 from ottla._protocol.versions import ApiKey
+from ottla.client._admin.coordinators import all_coordinators
 from ottla.client._admin.group_descriptions import SHARE, STREAMS, GroupDescription, GroupMember, describe_group
 from ottla.client._admin.offsets import EARLIEST, LATEST, OffsetsClient
 from ottla.client._names import checked_offsets, topic_names
@@ -70,17 +73,26 @@ class GroupsClient:
     def __init__(self, network: Network, offsets: OffsetsClient) -> None:
         self._network, self._offsets = network, offsets
 
-    async def list_groups(self, *, states: Collection[str] = (), kinds: Collection[str] = ()) -> list[GroupListing]:
+    async def list_groups(
+        self, *, states: Collection[str] = (), kinds: Collection[str] = (), complete: bool = False
+    ) -> list[GroupListing]:
         """List the groups of all brokers, ordered by id (ListGroups).
 
         Args:
             states: Only groups in these states, such as `"Stable"` (KIP-518).
             kinds: Only groups of these types, such as `"consumer"` (KIP-848).
+            complete: Wait for every partition of `__consumer_offsets` to have a leader. Otherwise the groups of an
+                offline partition are omitted, as in Kafka. It has no effect without `Describe` on that topic.
 
         Raises:
-            KafkaError: A broker rejected the request or did not respond.
+            KafkaError: A broker rejected the request or did not respond, or a partition stayed offline.
         """
-        return await self._network.retrying(lambda: self._list_groups(states, kinds))
+
+        async def once() -> list[GroupListing]:
+            async with all_coordinators(self._network, CONSUMER_OFFSETS) if complete else nullcontext():
+                return await self._list_groups(states, kinds)
+
+        return await self._network.retrying(once)
 
     async def _list_groups(self, states: Collection[str], kinds: Collection[str]) -> list[GroupListing]:
         await self._network.refresh(())

@@ -7,10 +7,12 @@ A transaction is *hanging* if a partition has it open but its coordinator does n
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable
+from contextlib import nullcontext
 from dataclasses import dataclass
 from typing import Final
 
 from ottla._common.topic_partition import TopicPartition
+from ottla._common.topics import TRANSACTION_STATE
 from ottla._protocol.messages.describe_producers import (
     DescribeProducersRequest,
     DescribeProducersResponse,
@@ -26,6 +28,7 @@ from ottla._protocol.messages.write_txn_markers import (
     WriteTxnMarkersResponse,
 )
 from ottla._protocol.versions import ApiKey
+from ottla.client._admin.coordinators import all_coordinators
 from ottla.client._network.network import Network
 from ottla.errors import ErrorCode, KafkaError
 
@@ -88,6 +91,7 @@ class TransactionsClient:
         producer_ids: Collection[int] = (),
         older_than_ms: int = -1,
         pattern: str | None = None,
+        complete: bool = False,
     ) -> list[TransactionListing]:
         """List the transactional ids of all brokers, ordered by id (ListTransactions).
 
@@ -96,17 +100,23 @@ class TransactionsClient:
             producer_ids: Only ids with these producer ids.
             older_than_ms: Only transactions that have been running for longer than this (KIP-994).
             pattern: Only ids that fully match this regular expression.
+            complete: Fail unless every partition of `__transaction_state` has a leader. Otherwise the ids of an
+                offline partition are omitted, as in Kafka. It has no effect without `Describe` on that topic.
 
         Raises:
-            KafkaError: A state is unknown, or a broker rejected the request.
+            KafkaError: A state is unknown, a broker rejected the request, or a partition is offline.
         """
-        await self._network.refresh(())
         request = ListTransactionsRequest(
             state_filters=tuple(states),
             producer_id_filters=tuple(producer_ids),
             duration_filter=older_than_ms,
             transactional_id_pattern=pattern,
         )
+        async with all_coordinators(self._network, TRANSACTION_STATE) if complete else nullcontext():
+            return await self._list(request)
+
+    async def _list(self, request: ListTransactionsRequest) -> list[TransactionListing]:
+        await self._network.refresh(())
         found: list[TransactionListing] = []
         for node_id in sorted(self._network.view.brokers):
             response: ListTransactionsResponse = await self._network.send(node_id, ApiKey.LIST_TRANSACTIONS, request)
@@ -207,7 +217,7 @@ class TransactionsClient:
         Raises:
             KafkaError: A partition or coordinator could not be queried.
         """
-        listed = {t.producer_id: t.transactional_id for t in await self.list_transactions()}
+        listed = {t.producer_id: t.transactional_id for t in await self.list_transactions(complete=True)}
         hanging = []
         for partition in partitions:
             for producer in await self.producers(partition):

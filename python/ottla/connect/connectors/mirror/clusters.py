@@ -241,11 +241,11 @@ class Clusters:
                 elif record.key and record.value:
                     self.runs.replay(record.key, record.value)
 
-    async def checkpoints(self) -> dict[str, dict[TopicPartition, Checkpoint]]:
-        """Return the translated offsets of each group, by target partition."""
+    async def checkpoints(self, *, complete: bool = False) -> dict[str, dict[TopicPartition, Checkpoint]]:
+        """Return the translated offsets of each group, by target partition. `complete` is as for `list_groups`."""
         config, found = self.config, dict[str, dict[TopicPartition, Checkpoint]]()
         existing = {(v.name, n): id_of(v) for v in await self.target.topics.list_topics() for n in v.partitions}
-        for listed in await self.source.groups.list_groups():
+        for listed in await self.source.groups.list_groups(complete=complete):
             group = listed.group_id
             if (
                 listed.kind.lower() == "share"

@@ -84,7 +84,7 @@ class Migration:
             return  # the next round skips a deleted topic, and rejects a re-created one
         finally:
             await self._limits.restore()
-        for group, checkpoints in (await clusters.checkpoints()).items():
+        for group, checkpoints in (await clusters.checkpoints(complete=not follow)).items():
             self.groups[group] = await clusters.sync_group(group, checkpoints)
         await self._retention.trim(self.partitions)
 
