@@ -32,6 +32,8 @@ log = logging.getLogger("ottla.client")
 T = TypeVar("T")
 
 ATTEMPTS: Final = 6
+UNKNOWN_PARTITIONS_MAX: Final = 100_000
+"""How far a manifest's partition may lie beyond those in the metadata. A restore creates all partitions before it."""
 
 
 class NoCluster(StoreError):
@@ -102,6 +104,11 @@ async def read_folders(
 
     async def read(found: tuple[tuple[uuid.UUID, int], Listed]) -> tuple[Folder, int]:
         folder = Folder(bucket, *found[0])
+        topic = image.topics.get(folder.topic_id)
+        if folder.index > UNKNOWN_PARTITIONS_MAX + (0 if topic is None else len(topic.partitions)):
+            raise ObjectCorrupt(
+                f"{bucket.store.url}/{found[1].key} is of no partition of its topic: delete that folder"
+            )
         try:
             await folder.read()
         except ObjectCorrupt as error:

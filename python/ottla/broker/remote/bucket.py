@@ -16,6 +16,7 @@ from ottla._common.backoff import backoff
 from ottla._config.definition import LONG_MAX
 from ottla._objects.store import ConditionFailed, Listed, ObjectMissing, Store, StoreError
 from ottla.broker.observability.event_log import EventLog
+from ottla.broker.remote.core.layout import is_in_layout
 from ottla.broker.threads import LowPriorityThreads
 
 log = EventLog("bucket")
@@ -232,7 +233,9 @@ class Bucket:
         return await self._retry("put", key, attempt)
 
     async def list(self, folder: str) -> list[Listed]:
-        return await self._retry("list", folder, partial(self._once, "list", folder, partial(self.store.list, folder)))
+        """Return the objects below a folder, sorted by key. Files that other programs have left there are omitted."""
+        found = await self._retry("list", folder, partial(self._once, "list", folder, partial(self.store.list, folder)))
+        return [each for each in found if is_in_layout(each.key)]
 
     async def delete(self, keys: Iterable[str]) -> None:
         async def delete_one(key: str) -> None:

@@ -36,6 +36,14 @@ CLUSTER_KEY: Final = "cluster.json"
 MANIFEST: Final = "manifest"
 GENERATION: Final = ConfigResource(100, "bucket")
 """The metadata resource in which a restored cluster has its `generation`. No request can name this type."""
+_KEY: Final = re.compile(
+    r"(topics|past)/[0-9a-f]{32}/(0|[1-9][0-9]*)/(manifest|page-[^/]+|[0-9]+-[^/]+)"
+    r"|(wal|tails)/[0-9]+-[^/]+/[0-9]+"
+    r"|metadata/[0-9]+-[^/]+\.checkpoint"
+    r"|(positions|fences)/[0-9]+-[^/]+"
+    r"|arrivals/[0-9]+-[0-9]+"
+    r"|deleted/[0-9a-f]{32}(-[0-9]+)?"
+)
 
 
 class Cluster(Struct, frozen=True, kw_only=True):
@@ -72,7 +80,15 @@ def unseal(kind: type[T], content: bytes | memoryview) -> T:
 
 def decode_cluster(content: memoryview) -> Cluster:
     """Decode `cluster.json`. Raises `ValueError` if it is corrupt."""
-    return unseal(Cluster, content)
+    cluster = unseal(Cluster, content)
+    if not cluster.cluster_id.isprintable():  # a restore prints it, and writes it to `meta.properties`
+        raise ValueError(f"{cluster.cluster_id[:100]!r} is not a cluster id")
+    return cluster
+
+
+def is_in_layout(key: str) -> bool:
+    """Return whether a key in one of the folders has the form that brokers write, unlike `wal/.DS_Store`."""
+    return _KEY.fullmatch(key) is not None
 
 
 def generation_of(configs: Configs) -> int:
