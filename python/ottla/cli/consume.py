@@ -245,8 +245,10 @@ async def _start(consumer: Consumer, topic: str, group: str | None, partition: i
 
 
 def _line(record: ConsumerRecord, *, keys: bool, as_json: bool) -> bytes:
-    if type(record.key) is partial or type(record.value) is partial:
-        record = record.decoded(*(part() if isinstance(part, partial) else part for part in (record.key, record.value)))
+    key: Any = record.key
+    value: Any = record.value
+    if type(key) is partial or type(value) is partial:
+        record = record.decoded(*(part() if isinstance(part, partial) else part for part in (key, value)))
     if not as_json:
         value = b"" if record.value is None else record.value
         return (b"" if record.key is None else record.key) + b"\t" + value if keys else value

@@ -74,7 +74,8 @@ def use_once(broker: BrokerProcess | EmbeddedBroker, wire: Wire, number: int) ->
     if number % 2:  # either order must clean up
         wire.delete(topic)
     deleted = wire.ask(ApiKey.DELETE_GROUPS, 2, DeleteGroupsRequest(groups_names=(classic, modern, shared)))
-    assert {result.error_code for result in deleted.results} == {ErrorCode.NONE}, deleted
+    codes = {result.error_code for result in deleted.results}
+    assert codes <= {ErrorCode.NONE, ErrorCode.GROUP_ID_NOT_FOUND}, deleted  # the periodic sweep may come first
     if not number % 2:
         wire.delete(topic)
     # As in Kafka, a group's configuration outlives the group.

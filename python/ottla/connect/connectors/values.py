@@ -85,7 +85,7 @@ def time_text(type_: Type, value: Any) -> str:
         return clock_text(microseconds) + f"{rest:03}" * bool(rest)
     if type_.kind in ("date", "time"):
         return str(moment_of(type_.kind, US, microseconds).isoformat())
-    text = moment_of("local-timestamp", US, microseconds).isoformat(
+    text: str = moment_of("local-timestamp", US, microseconds).isoformat(
         "T", "milliseconds" if type_.unit_ns == MS else "microseconds"
     )
     return text + f"{rest:03}" * bool(rest) + "Z" * (type_.kind == "timestamp")
