@@ -19,6 +19,17 @@ def test_a_renewed_deadline_fires_at_its_new_time_only() -> None:
     assert timers.pop_due(1000) is None
 
 
+def test_cancelled_deadlines_do_not_pile_up_behind_an_earlier_one() -> None:
+    timers, cancelled = Timers[int](), [Deadline(number) for number in range(1000)]
+    timers.schedule(Deadline(-1), 1)
+    for deadline in cancelled:
+        timers.schedule(deadline, 300_000)
+        timers.cancel(deadline)
+    assert len(timers._heap) < 50
+    timers.schedule(cancelled[0], 400_000)
+    assert [timers.pop_due(400_000) for _ in range(3)] == [-1, 0, None]
+
+
 def test_renewing_a_thousand_times_costs_no_memory() -> None:
     timers: Timers[str] = Timers()
     session = Deadline("session")

@@ -9,9 +9,11 @@ from __future__ import annotations
 
 import heapq
 from dataclasses import dataclass, field
-from typing import Generic, TypeVar
+from typing import Final, Generic, TypeVar
 
 E = TypeVar("E")
+
+_SLACK: Final = 32
 
 
 @dataclass(slots=True, eq=False)
@@ -26,11 +28,12 @@ class Deadline(Generic[E]):
 class Timers(Generic[E]):
     """The deadlines of one state machine, in monotonic milliseconds."""
 
-    __slots__ = ("_heap", "_sequence")
+    __slots__ = ("_heap", "_sequence", "_size_max")
 
     def __init__(self) -> None:
         self._heap: list[tuple[int, int, Deadline[E]]] = []
         self._sequence = 0
+        self._size_max = _SLACK
 
     def schedule(self, deadline: Deadline[E], at_ms: int) -> None:
         """Set or move `deadline`."""
@@ -64,6 +67,17 @@ class Timers(Generic[E]):
         deadline._queued_ms = at_ms
         self._sequence += 1
         heapq.heappush(self._heap, (at_ms, self._sequence, deadline))
+        if len(self._heap) > self._size_max:
+            self._drop_unused()
+
+    def _drop_unused(self) -> None:
+        """Remove the entries of cancelled and moved deadlines. They would stay until their time, and keep events."""
+        for _, _, deadline in self._heap:
+            if deadline.at_ms is None:
+                deadline._queued_ms = None
+        self._heap[:] = [entry for entry in self._heap if entry[2]._queued_ms == entry[0]]
+        heapq.heapify(self._heap)
+        self._size_max = 2 * len(self._heap) + _SLACK
 
     def _settle(self) -> bool:
         """Bring the earliest scheduled deadline to the top of the heap. Returns False if there is none."""
