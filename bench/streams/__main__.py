@@ -6,6 +6,7 @@ towards its next round. Warm-up rounds continue until the JVM has almost stopped
 rounds after those, and the peak of resident memory. The cost of each round is printed too, to show that it is flat.
 
 `--against eos` adds Ottla with exactly-once processing, and `--baseline` another copy of the `ottla` package.
+`--against control` adds the typed loads without any decoding or encoding: no codec can be faster than that.
 """
 
 from __future__ import annotations
@@ -42,9 +43,9 @@ MEAN_GOAL, MEMORY_GOAL, EOS_GOAL = 3.0, 0.5, 1.15
 """For the JSON loads: the geometric mean, memory relative to Kafka Streams, and CPU with exactly-once processing."""
 PYTHON_LOADS, PYTHON_GOAL = ("stateless", "count", "join"), 3.0
 """Ottla's records per second, relative to Quix Streams and Faust."""
-SMALLER = {"ottla": 1, "kafka": 1, "eos": 1, "baseline": 1, "quix": 10, "faust": 100}
+SMALLER = {"ottla": 1, "kafka": 1, "eos": 1, "control": 1, "baseline": 1, "quix": 10, "faust": 100}
 """The slower libraries get fewer records, so that all rounds take seconds."""
-OTHERS = ["kafka", "eos", "quix", "faust"]
+OTHERS = ["kafka", "eos", "control", "quix", "faust"]
 ROUND_SECONDS_MAX = 180
 COMPILING_MAX = 0.05
 """A JVM is warm once its JIT compilers take less than this share of its CPU time in two successive rounds."""
@@ -172,7 +173,8 @@ def measure(applications: list[Application], options: argparse.Namespace) -> Non
     for each in applications * options.rounds:
         each.rounds.append(each.round(options.records))
     for each in applications:
-        each.check()
+        if each.library != "control":  # it ignores the values of its input
+            each.check()
 
 
 def commands(options: argparse.Namespace, directory: Path) -> dict[str, list[str]]:
@@ -190,6 +192,7 @@ def commands(options: argparse.Namespace, directory: Path) -> dict[str, list[str
     return {
         "ottla": [sys.executable, script, "ottla"],
         "eos": [sys.executable, script, "eos"],
+        "control": [sys.executable, script, "control"],
         "baseline": ["env", f"PYTHONPATH={options.baseline}", sys.executable, script, "ottla"],
         "kafka": [*java, "-cp", f"{directory}:{options.jars}/*", "Application"],
         "quix": [python, script, "quix"],
@@ -213,7 +216,7 @@ def report(ours: Application, others: list[Application]) -> None:
             line += verdict("{} of its CPU for compiling", compiling / cpu, COMPILING_MAX, at_most=True)
         elif each.library == "eos":
             line += verdict("{} times the CPU", cpu / our_cpu, EOS_GOAL, at_most=True)
-        elif each.library == "baseline":
+        elif each.library in ("baseline", "control"):
             line += f"   Ottla: {cpu / our_cpu:.2f} times the records per CPU second"
         elif each is not ours:
             line += verdict("Ottla: {} times the records per second", wall / our_wall, PYTHON_GOAL)
@@ -252,9 +255,15 @@ def main() -> None:
                 servers = stack.enter_context(Ottla(directory / "broker")).bootstrap
                 admin, applications = stack.enter_context(Admin(servers)), []
                 events = typed_events(load, stack) if load in TYPED_KEYS else Events(load) if load in KEYS else None
+                able = [
+                    "kafka",
+                    "eos",
+                    *["control"] * (load in TYPED_KEYS),
+                    *["quix", "faust"] * (load in PYTHON_LOADS),
+                ]
                 for library in [
                     "ottla",
-                    *(each for each in options.against if each in ("kafka", "eos") or load in PYTHON_LOADS),
+                    *(each for each in options.against if each in able),
                     *(["baseline"] if options.baseline else []),
                 ]:
                     applications.append(

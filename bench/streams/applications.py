@@ -8,6 +8,7 @@ from __future__ import annotations
 import os
 import sys
 from functools import partial
+from itertools import cycle
 from typing import Any
 
 
@@ -30,19 +31,24 @@ def json_load(load: str, builder: Any, name: str) -> Any:
     return stream.group_by_key().count().to_stream()
 
 
-def avro_load(load: str, builder: Any, name: str) -> None:
-    """Add a typed load, as the tutorial writes it."""
+def avro_load(load: str, builder: Any, name: str, *, has_codec: bool) -> None:
+    """Add a typed load, as the tutorial writes it. Without the codec, pydantic validates the same two dicts in turn."""
     from orders import LargeOrder, Order  # type: ignore[import-not-found]  # this file runs as a script
 
     from ottla.client import serializers
     from ottla.streams import serdes
 
     url = os.environ["BENCH_REGISTRY"]
-    stream = builder.stream(f"{name}-in", value_serde=serializers.avro(url, Order))
+    orders, large_orders = serializers.avro(url, Order), serializers.avro(url, LargeOrder)
+    if not has_codec:
+        rows = cycle([{"id": 1, "item": "a", "amount": amount, "price": 0.25, "country": "b"} for amount in (1, 999)])
+        validate = Order.__pydantic_validator__.validate_python
+        orders = large_orders = serdes.Serde(lambda _: b"about twenty bytes..", lambda _: validate(next(rows)))
+    stream = builder.stream(f"{name}-in", value_serde=orders)
     if load == "avro":
         large = stream.filter(lambda _, order: order.amount >= 500)
         large = large.map_values(lambda order: LargeOrder(id=order.id, item=order.item, price=order.price))
-        large.to(f"{name}-out", value_serde=serializers.avro(url, LargeOrder))
+        large.to(f"{name}-out", value_serde=large_orders)
     else:
         totals = stream.group_by_key().aggregate(int, lambda _, order, total: total + order.amount)
         totals.to_stream().to(f"{name}-out", value_serde=serdes.JSON)
@@ -65,13 +71,15 @@ def add_load(load: str, builder: Any, name: str, *, is_json: bool) -> None:
     stream.to(f"{name}-out", value_serde=serdes.JSON if is_json else None)
 
 
-def run_ottla(load: str, servers: str, name: str, directory: str, guarantee: str = "at_least_once") -> None:
+def run_ottla(
+    load: str, servers: str, name: str, directory: str, guarantee: str = "at_least_once", *, has_codec: bool = True
+) -> None:
     from ottla.streams import Streams, StreamsBuilder, serdes
 
     builder = StreamsBuilder()
     is_json = load in ("avro-sum", "json", "tumbling", "sessions", "stream-join", "many-keys")
     if load.startswith("avro"):
-        avro_load(load, builder, name)
+        avro_load(load, builder, name, has_codec=has_codec)
     else:
         add_load(load, builder, name, is_json=is_json)
     settings: dict[str, object] = {
@@ -154,4 +162,6 @@ def run_faust(load: str, servers: str, name: str, directory: str) -> None:
 
 if __name__ == "__main__":
     exactly_once = partial(run_ottla, guarantee="exactly_once_v2")
-    {"ottla": run_ottla, "eos": exactly_once, "quix": run_quix, "faust": run_faust}[sys.argv[1]](*sys.argv[2:])
+    libraries: dict[str, Any] = {"ottla": run_ottla, "eos": exactly_once, "quix": run_quix, "faust": run_faust}
+    libraries["control"] = partial(run_ottla, has_codec=False)
+    libraries[sys.argv[1]](*sys.argv[2:])
