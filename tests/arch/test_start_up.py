@@ -32,8 +32,9 @@ def test_a_broker_starts_without_the_libraries_that_explain_a_command_line() -> 
     assert found == []
 
 
-def test_a_simple_command_imports_only_what_it_needs() -> None:
+def test_a_simple_command_imports_only_what_it_needs(monkeypatch: pytest.MonkeyPatch) -> None:
     """Imports dominate a command's run time: Trio, Pydantic and Rich take longer than all allowed packages."""
+    monkeypatch.delenv("COVERAGE_PROCESS_CONFIG", raising=False)  # or the command imports `coverage`
     program = (
         "import sys; sys.argv[1:] = ['topics', 'list', '-b', '127.0.0.1:1']\n"
         "import ottla.cli.clients; ottla.cli.clients.REACH_TIMEOUT_MS = 1\n"

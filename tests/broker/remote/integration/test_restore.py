@@ -9,6 +9,8 @@ from pathlib import Path
 import pytest
 
 import ottla
+from ottla._objects.directory import DirectoryStore
+from ottla._objects.store import Fetched, ObjectMissing
 from ottla.client import NewTopic, TopicPartition
 from ottla.client.sync import Producer
 from ottla.offline.restore import dry_run, restore
@@ -40,6 +42,32 @@ def test_a_deleted_diskless_topic_comes_back_with_its_records(tmp_path: Path, is
     assert restore(f"file://{bucket}", tmp_path / "new", at_ms=at_ms).incomplete_topics == []
     with ottla.embedded(tmp_path / "new") as new:
         assert [record.value for record in new.records("orders")] == numbered(3)
+
+
+def test_a_restore_starts_again_if_an_object_is_replaced_meanwhile(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    bucket, get, folders = tmp_path / "bucket", DirectoryStore.get, set[str]()
+
+    def missing_once(store: DirectoryStore, key: str, span: tuple[int, int] | None = None) -> Fetched:
+        if key.startswith("topics/") and key.endswith(".log") and (folder := key.split("/")[1]) not in folders:
+            folders.add(folder)
+            if len(folders) == 2:  # the first topic has been copied
+                raise ObjectMissing(key)
+        return get(store, key, span)
+
+    with ottla.embedded(settings=bucket_settings(bucket)) as old:
+        for topic in "ab":
+            produce(old.bootstrap_servers, old.create_topic(topic, configs=TIERED | {"segment.ms": "1"}), numbered(3))
+        at_ms = time_with(bucket, "b")
+        for topic in "ab":
+            produce(old.bootstrap_servers, topic, numbered(5, 3))
+            wait_offloaded(old.admin, topic, 3)
+    monkeypatch.setattr(DirectoryStore, "get", missing_once)
+    restore(f"file://{bucket}", tmp_path / "new", at_ms=at_ms)
+    assert len(folders) == 2
+    with ottla.embedded(tmp_path / "new") as new:
+        assert [[record.value for record in new.records(topic)] for topic in "ab"] == [numbered(3)] * 2
 
 
 def test_a_restore_names_the_topics_that_have_lost_records_since(tmp_path: Path, command: Ottla) -> None:  # noqa: F811
