@@ -213,6 +213,7 @@ soak: $(NATIVE) compat-tools
 	@seed=$${SOAK_SEED:-$$($(BIN)/python -c 'import secrets; print(secrets.randbelow(1 << 30))')} && \
 	  echo "SOAK_SEED=$$seed replication_sim quorum_sim" && \
 	  OTTLA_SIM_FIRST_SEED=$$seed OTTLA_SIM_RUNS=$(SOAK_SECONDS) $(CARGO_TEST) --test replication_sim --test quorum_sim
+	$(CARGO_TEST) --test storage -- --ignored real_cache
 	SOAK_SECONDS=$(SOAK_SECONDS) $(BIN)/python -m pytest -m soak -p no:unraisableexception --ignore tests/wheel $(PYTEST_ARGS)
 	$(MAKE) --no-print-directory WHEEL_TESTS="$(OURS)" check-wheel $(PYTHONS:%=test-wheel-%)
 	$(MAKE) --no-print-directory test-portable

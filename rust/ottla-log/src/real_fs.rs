@@ -278,6 +278,19 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_write_of_more_buffers_than_one_call_takes() {
+        let path = std::env::temp_dir().join(format!("ottla-many-buffers-{}", std::process::id()));
+        let parts: Vec<Vec<u8>> = (0..2 * IOV_MAX + 1).map(|n| vec![n as u8; (n + 1) % 7]).collect();
+        let buffers: Vec<_> = parts.iter().map(|part| IoSlice::new(part)).collect();
+        let file = RealFs.open(&path, OpenMode::Create).unwrap();
+        file.write_all_at(&buffers, 3).unwrap();
+        drop(file);
+        let found = fs::read(&path).unwrap();
+        fs::remove_file(&path).unwrap();
+        assert_eq!(found[3..], parts.concat());
+    }
+
+    #[test]
     fn a_cached_read_stops_at_the_end_of_the_file_and_leaves_its_access_time() {
         let path = std::env::temp_dir().join(format!("ottla-cached-read-{}", std::process::id()));
         let file = RealFs.open(&path, OpenMode::Create).unwrap();

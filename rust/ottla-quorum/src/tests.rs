@@ -340,3 +340,19 @@ fn only_an_active_leader_accepts_proposals() {
         Err(QuorumError::ProposalSize { .. })
     ));
 }
+
+#[test]
+fn a_job_of_more_batches_than_one_write_takes_survives_a_restart() {
+    let dir = Dir::new("many-batches");
+    let mut lone = Lone::open(&dir.0);
+    let texts: Vec<String> = (0..1_100).map(|number| number.to_string()).collect();
+    for text in &texts {
+        lone.quorum.propose(&[Bytes::from(text.clone())], 2_000).unwrap();
+    }
+    let job = lone.quorum.take_work().unwrap().job.unwrap();
+    let is_long = |op: &log::Op| matches!(op, log::Op::Append { batches, .. } if batches.len() == texts.len());
+    assert!(job.ops.iter().any(is_long));
+    lone.writer.run(&job).unwrap();
+    drop(lone);
+    assert_eq!(Lone::open(&dir.0).records(), texts);
+}

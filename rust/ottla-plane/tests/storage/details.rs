@@ -1,10 +1,12 @@
 //! Leader epoch and timestamp lookups, and the effects of settings.
 
 use std::path::Path;
+use std::sync::Arc;
 
 use ottla_log::config::{CleanupPolicy, LogConfig};
 use ottla_log::error::Error;
 use ottla_log::fs::LogFs;
+use ottla_log::log_dir::{LogDir, LogDirOptions};
 use ottla_log::sim_fs::{Crash, Effect, Fault, Operation, SimFs};
 use ottla_plane::partition::{
     AppendState, EARLIEST_TIMESTAMP, EpochEndOffset, FollowerRole, LATEST_TIERED_TIMESTAMP, LATEST_TIMESTAMP, LogEnd,
@@ -12,7 +14,9 @@ use ottla_plane::partition::{
 };
 use ottla_record::types::Isolation;
 
-use super::support::{Producer, WALL_MS, append, batch, commit, consume, logs, open, open_as_leader, open_dir, settle};
+use super::support::{
+    Producer, WALL_MS, append, batch, commit, consume, dir_options, logs, open, open_as_leader, open_dir, settle,
+};
 
 #[test]
 fn leader_epochs_are_persisted_and_show_where_logs_diverge() {
@@ -241,8 +245,22 @@ fn appends_waiting_for_a_sync_complete_when_the_flush_setting_is_removed() {
 
 #[test]
 fn evicted_index_entries_are_read_from_their_files() {
+    read_through_a_full_index_cache(1 << 16, 40_000);
+}
+
+#[test]
+#[ignore = "part of `make soak`"]
+fn index_entries_beyond_the_real_cache_are_read_from_their_files() {
+    read_through_a_full_index_cache(8 << 20, 1_200_000);
+}
+
+fn read_through_a_full_index_cache(index_cache_bytes: usize, count: i64) {
     let fs = SimFs::new(1);
-    let dir = open_dir(&fs);
+    let options = LogDirOptions {
+        index_cache_bytes,
+        ..dir_options(Arc::new(fs.clone()), Path::new("/log"))
+    };
+    let dir = LogDir::open(&options).unwrap();
     let partition = open(
         &dir,
         "t",
@@ -251,7 +269,6 @@ fn evicted_index_entries_are_read_from_their_files() {
             ..LogConfig::default()
         },
     );
-    let count = 40_000;
     for number in 0..count {
         // The largest timestamp is in the middle of the log.
         let timestamp = if number == count / 2 {

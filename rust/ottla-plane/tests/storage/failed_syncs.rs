@@ -7,11 +7,11 @@ use ottla_log::config::LogConfig;
 use ottla_log::error::Error;
 use ottla_log::fs::LogFs;
 use ottla_log::log_dir::LogDir;
-use ottla_log::sim_fs::{Crash, Effect, Operation, SimFs};
+use ottla_log::sim_fs::{Crash, Effect, Fault, Operation, SimFs};
 use ottla_plane::partition::Partition;
 
 use super::faults::{check_prefix, fault, send, small_segments, while_a_checkpoint_stalls};
-use super::support::{WALL_MS, commit, open, open_dir, settle, try_open};
+use super::support::{WALL_MS, append, commit, consume, open, open_dir, settle, try_open};
 
 const RECORDS: i64 = 30;
 
@@ -199,4 +199,30 @@ fn a_corrupt_log_is_not_rewritten_on_each_attempt() {
         }
         fs.heal();
     }
+}
+
+#[test]
+fn a_segment_of_several_mib_is_written_again_whole_after_a_failed_sync() {
+    let fs = SimFs::new(1);
+    let dir = open_dir(&fs);
+    let partition = open(&dir, "t", LogConfig::default());
+    let expected: Vec<_> = (0..9).map(|offset| (offset, vec![offset as u8; 300_000])).collect();
+    for (_, value) in &expected {
+        commit(&dir, &partition, &append(&partition, &[value], WALL_MS));
+    }
+    fs.inject(fault(".log", Operation::Sync, Effect::Fails(libc::EIO)));
+    partition.flush().unwrap_err();
+    settle(&dir, &[&partition]);
+    // The third write is the one of the last, partial piece.
+    fs.inject(Fault {
+        after: 2,
+        ..fault(".log", Operation::Write, Effect::Fails(libc::EIO))
+    });
+    partition.reopen(true, WALL_MS).unwrap_err();
+    partition.reopen(true, WALL_MS).unwrap();
+    assert_eq!(partition.flush().unwrap(), 9);
+    fs.restart(Crash::PowerFails);
+    let dir = open_dir(&fs);
+    let found = consume(&open(&dir, "t", LogConfig::default()), 0, 1 << 20);
+    assert!(found == expected, "{} records", found.len());
 }

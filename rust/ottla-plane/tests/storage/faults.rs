@@ -533,3 +533,31 @@ fn without_file_descriptors_appends_are_rejected_and_the_log_stays_online() {
         check_prefix(&partition);
     }
 }
+
+#[test]
+fn no_lost_append_is_acknowledged_after_more_rollbacks_than_are_remembered() {
+    let fs = SimFs::new(1);
+    let dir = open_dir(&fs);
+    let partition = open(&dir, "t", LogConfig::default());
+    commit(&dir, &partition, &send(&partition).unwrap());
+    let mut lost = Vec::new();
+    for _ in 0..40 {
+        fs.set_capacity(Some(fs.used_bytes()));
+        lost.push(send(&partition).unwrap());
+        settle(&dir, &[&partition]);
+        fs.set_capacity(None);
+        dir.step_writer();
+        // This record takes the offset of the lost one.
+        let kept = send(&partition).unwrap();
+        commit(&dir, &partition, &kept);
+        assert_eq!(kept.last_offset, lost.last().unwrap().last_offset);
+        for appended in &lost {
+            assert_eq!(partition.append_state(appended), AppendState::Failed);
+        }
+    }
+    fs.restart(Crash::ProcessDies);
+    let dir = open_dir(&fs);
+    let partition = open(&dir, "t", LogConfig::default());
+    assert_eq!(partition.offsets().high_watermark, 41);
+    check_prefix(&partition);
+}
