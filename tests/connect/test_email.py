@@ -13,6 +13,7 @@ from ottla.connect.api import ConnectError
 from ottla.connect.connectors.email import EmailConfig, EmailTask
 from ottla.connect.runtime.sink import Context
 from tests.kit.sinks import PARTITION, records_of
+from tests.kit.thresholds import Limits
 from tests.systems.servers import free_port
 
 
@@ -78,10 +79,13 @@ def test_a_digest_that_is_too_large_is_split(server: Mailboxes) -> None:
     assert [record.offset for record, _ in context.reported] == [4]
 
 
-def test_more_records_than_a_digest_takes_are_all_sent(server: Mailboxes, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("ottla.connect.connectors.email.DIGEST_RECORDS_MAX", 2)
-    send(server, list("abcde"), digest_interval_ms=60_000)
-    assert [mail.get_content().split() for _, mail in server.mails] == [["a", "b"], ["c", "d"], ["e"]]
+def test_more_records_than_a_digest_takes_are_all_sent(server: Mailboxes, limits: Limits) -> None:
+    size = limits.lower("connect.connectors.email.DIGEST_RECORDS_MAX", 2)
+    values = [f"v{number}" for number in range(2 * size + 1)]
+    send(server, values, digest_interval_ms=60_000)
+    digests = [mail.get_content().split() for _, mail in server.mails]
+    assert [value for digest in digests for value in digest] == values
+    assert size // 2 <= max(map(len, digests)) <= size  # the server may reject a full one for its size
 
 
 def test_a_policy_of_the_server_skips_no_record(server: Mailboxes) -> None:

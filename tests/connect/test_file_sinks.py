@@ -246,3 +246,16 @@ def test_a_nested_value_is_json_in_a_csv_file(tmp_path: Path, has_schema: bool) 
     files, _ = written(tmp_path, records_of([row], api.struct(fields) if has_schema else None), format="csv")
     (found,) = csv.DictReader(b"".join(files.values()).decode().splitlines())
     assert found | {name: json.loads(found[name]) for name in ("tags", "home")} == row
+
+
+def test_an_avro_file_of_several_blocks(tmp_path: Path) -> None:
+    values = [{"n": number} for number in range(2_001)]
+    files, rejected = written(tmp_path, records_of(values), format="avro")
+    assert (rows_of(files), len(files), rejected) == (values, 1, [])
+
+
+@pytest.mark.soak
+def test_a_sparse_list_beyond_the_real_bound_is_rejected(tmp_path: Path) -> None:
+    values = [{"a": [{f"f{number}": 1 for number in range(500)}, *[{"f0": 1}] * 40_000]}, {"a": [{"f0": 1}]}]
+    files, rejected = written(tmp_path, records_of(values), format="parquet")
+    assert (rows_of(files), rejected) == (values[1:], [0])

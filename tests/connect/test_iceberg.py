@@ -26,6 +26,7 @@ from ottla.connect.plugins import find
 from ottla.connect.settings import InvalidConfig, read_config
 from tests.kit import sinks, tables
 from tests.kit.tables import TIDY, Topic, Writer, read, sync, table_at
+from tests.kit.thresholds import Limits
 
 
 @pytest.fixture(autouse=True)
@@ -207,18 +208,19 @@ def test_a_file_with_many_deleted_rows_is_rewritten(topic: Topic, tmp_path: Path
 
 @pytest.mark.parametrize("is_cloud", [False, True])
 def test_large_files_are_read_in_ranges_after_each_restart(
-    topic: Topic, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_cloud: bool
+    topic: Topic, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, limits: Limits, is_cloud: bool
 ) -> None:
     """The key index and unchanged values come from files with several row groups, before and after their rewrite."""
     for name, value in (("files.ROW_GROUP_BYTES", 1), ("task.BATCH_ROWS", 40), ("table.DELETED_ROWS_MIN", 10)):
-        monkeypatch.setattr(f"ottla.connect.connectors.iceberg.{name}", value)
+        limits.lower(f"connect.connectors.iceberg.{name}", value)
+    count = limits.either(400, 6_000)
     store: Any = DirectoryStore(tmp_path)
     if is_cloud:  # obstore reads the ranges. Its local store has no conditional writes
         store.get = CloudStore(store.url, timeout_s=10, options={}).get
         store.replace = lambda key, content, _: DirectoryStore(tmp_path).put(key, content)
         monkeypatch.setattr("ottla.connect.connectors.iceberg.catalogs.probe", lambda _: None)
     chance, expected = random.Random(0), dict[int, Any]()
-    for step, keys in enumerate((range(400), range(0, 400, 70), range(1, 400, 3), range(2, 400, 51))):
+    for step, keys in enumerate((range(count), range(0, count, 70), range(1, count, 3), range(2, count, 51))):
         for key in keys:
             old = expected.pop(key, None)
             if step == 2:
@@ -226,12 +228,12 @@ def test_large_files_are_read_in_ranges_after_each_restart(
                 continue
             expected[key] = row = {"n": step, "text": old["text"] if old else chance.randbytes(6000).hex()}
             topic.add(event("u", row | {"text": "__debezium_unavailable_value"} if old else row), b"%d" % key)
-        with Writer(topic, store, upsert=True, **TIDY) as writer:
+        with Writer(topic, store, upsert=True, max_bytes=1 << 28, **TIDY) as writer:
             writer.finish()
         assert read(tmp_path) == list(expected.values())
         largest = max((task.file for task in table_at(tmp_path).scan().plan_files()), key=lambda f: f.record_count)
         assert largest.file_size_in_bytes > 1 << 20
-        assert (largest.record_count == 400) == (step < 2)
+        assert (largest.record_count == count) == (step < 2)
 
 
 def test_garbage_outlives_its_snapshot_by_the_delay_and_foreign_files_stay(topic: Topic, tmp_path: Path) -> None:

@@ -6,6 +6,7 @@ import gzip
 import json
 import os
 import shutil
+import string
 from itertools import pairwise
 from pathlib import Path
 from typing import Any
@@ -14,6 +15,7 @@ import pytest
 
 from ottla.connect.api import ConnectError
 from ottla.connect.connectors.log_files.names import age_rank, log_of
+from tests.kit.thresholds import Limits
 from tests.systems.pipes import Source
 
 
@@ -46,13 +48,15 @@ def test_the_end_is_where_the_first_start_found_it(tmp_path: Path) -> None:
         assert lines(source, 2) == ["half", "new"]
 
 
-def test_a_poll_is_bounded_across_logs_and_starves_none(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("ottla.connect.connectors.log_files.POLL_BYTES_MAX", 1)
-    for name in "abc":
+def test_a_poll_is_bounded_across_logs_and_starves_none(tmp_path: Path, limits: Limits) -> None:
+    names = string.ascii_letters[: limits.either(3, 40)]
+    size_bytes = limits.lower("connect.connectors.log_files.POLL_BYTES_MAX", 1)
+    for name in names:
         (tmp_path / f"{name}.log").write_text(f"{name * 1000}\n" * 600)
     with follow(tmp_path / "*.log") as source:
         polls = ["".join({record.value["message"][0] for record in source.poll()}) for _ in range(3)]
-    assert sorted(polls) == list("abc")
+    assert set("".join(polls)) == set(names)
+    assert max(map(len, polls)) <= max(1, size_bytes // 200_000) < len(names)
 
 
 def test_a_log_that_appears_later_is_read_whole(tmp_path: Path) -> None:

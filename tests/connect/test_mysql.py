@@ -13,6 +13,7 @@ from ottla.connect.connectors.mysql import ddl
 from ottla.connect.connectors.mysql.columns import NOW, SOURCE, Column
 from ottla.connect.connectors.mysql.database import position_of
 from ottla.connect.connectors.mysql.gtids import MySqlGtids
+from tests.kit.thresholds import Limits
 
 A, B, C = TableId("shop", "a"), TableId("shop", "b"), TableId("shop", "c")
 COLUMNS = (Column("id", "int", "int(11)", False), Column("name", "varchar", "varchar(9)", True, "utf8mb4"))
@@ -56,11 +57,11 @@ def test_a_row_seen_in_the_binlog_before_its_chunk_is_excluded() -> None:
     assert not snapshot.scans
 
 
-def test_a_pending_chunk_excludes_changes_that_are_no_longer_remembered(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("ottla.connect.connectors.changes.chunks._REMEMBERED", 2)
+def test_a_pending_chunk_excludes_changes_that_are_no_longer_remembered(limits: Limits) -> None:
+    count = 2 * limits.lower("connect.connectors.changes.chunks._REMEMBERED", 2) + 6
     snapshot = Snapshot([A])
     snapshot.pending = chunk(1, 2, 3, 4)
-    for number in (1, *range(10, 20), 3, *range(20, 30)):
+    for number in (1, *range(10, 10 + count), 3, *range(10 + count, 10 + 2 * count)):
         snapshot.on_change(TABLE, {"id": number})
     assert taken(snapshot) == rows(2, 4)
 

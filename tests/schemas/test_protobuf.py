@@ -195,3 +195,12 @@ def test_depth_and_counts_have_limits() -> None:
         codec.read(b"\0\x0a" + bytes([(len(data) - 1) % 128 + 128, (len(data) - 1) // 128]) + data[1:])
     with pytest.raises(ValueError, match="8 fields per byte"):
         codec.read(b"\0" + b"\x22\x00" * 10_000)
+
+
+def test_more_message_types_than_readers_are_kept() -> None:
+    file = descriptor_pb2.FileDescriptorProto(name="many.proto", syntax="proto3")
+    for number in range(250):
+        add(file.message_type.add(name=f"M{number}"), f"f{number}", "int32")
+    codec = codec_of(file)
+    for number in (*range(250), 0):
+        assert codec.message_reader((number,))(b"\x08\7", 0) == {f"f{number}": 7}

@@ -35,6 +35,7 @@ from ottla.streams.stores.cache import CacheBudget
 from ottla.streams.stores.memory import MemoryEngines
 from ottla.streams.stores.typed import TimestampedKeyValueStore
 from ottla.streams.stores.windowed import WindowStore
+from tests.kit.thresholds import Limits
 
 VALUES = [
     10**30,
@@ -166,7 +167,7 @@ def load(kind: str) -> StreamsBuilder:
 @pytest.mark.parametrize("seed", range(3))
 @pytest.mark.parametrize("kind", ["stateless", "count", "sum", "cogroup", "tumbling", "hopping", "sessions", "join"])
 def test_runs_and_flushed_columns_have_the_results_of_single_records(
-    kind: str, seed: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    kind: str, seed: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, limits: Limits
 ) -> None:
     def results(is_fast: bool) -> Any:
         chance, budget, database = random.Random(seed), CacheBudget(1 << 20), TaskDatabase(tmp_path / str(is_fast))
@@ -174,11 +175,11 @@ def test_runs_and_flushed_columns_have_the_results_of_single_records(
         config = StreamsConfig.parse({"deserialization.exception.handler": "log-and-continue"})
         topology = load(kind).build()
         task = Task(topology, config, now_ms=0, budget=budget, engines=engines, partition_count=lambda _: 3)
-        for first in range(0, 1_500, 100):
+        for first in range(0, limits.either(1_500, 6_000), size):
             for topic in {"join": "bc", "cogroup": "ab"}.get(kind, "a"):
                 records = []
-                for n in range(first, first + 100):
-                    key = chance.choice([None, b"\xff", *[b"%d" % k for k in range(6)] * 6])
+                for n in range(first, first + size):
+                    key = chance.choice(keys)
                     value = chance.choice(
                         [None, b"{", b"NaN" if kind == "join" else b"null", *[b"%d" % k for k in range(40)]]
                     )
@@ -192,7 +193,12 @@ def test_runs_and_flushed_columns_have_the_results_of_single_records(
         rows = sorted(task.collector.rows, key=lambda row: row[0])
         return rows, task.times(), task.context.stream_time, task.context.dropped, task.record_counts()
 
-    monkeypatch.setattr("ottla.streams.stores.cache._STEP_ENTRIES", 5)
+    size = limits.either(100, 2_000)
+    keys = [
+        None,
+        b"\xff",
+        *[b"%d" % k for k in range(limits.lower("streams.stores.cache._STEP_ENTRIES", 5) * 7 // 5 - 1)] * 6,
+    ]
     fast = results(True)
     monkeypatch.setattr("ottla.streams.serdes.LOSSLESS", ())
     for store in (TimestampedKeyValueStore, WindowStore):
@@ -301,7 +307,7 @@ def test_a_row_buffer_equals_a_dictionary_and_reclaims_replaced_rows(prefix: byt
 @pytest.mark.parametrize("memory_bytes", [0, 20_000, 1 << 24])
 @pytest.mark.parametrize("kind", ["windows", "aligned", "duplicates", "sessions", "key_values", "versions"])
 def test_a_disk_store_equals_a_memory_store_across_evictions_and_restarts(
-    tmp_path: Path, kind: str, memory_bytes: int, monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path, kind: str, memory_bytes: int, limits: Limits
 ) -> None:
     def create(engines: Any) -> Any:
         if kind in ("windows", "aligned", "duplicates"):
@@ -313,12 +319,13 @@ def test_a_disk_store_equals_a_memory_store_across_evictions_and_restarts(
         database.resize(memory_bytes)
         return database
 
-    monkeypatch.setattr("ottla.streams.runtime.disk_windows._TRIM_BYTES_MIN", 2_000)
-    monkeypatch.setattr("ottla.streams.runtime.disk._INSERT_ROWS", 3)
+    limits.lower("streams.runtime.disk_windows._TRIM_BYTES_MIN", 2_000)
+    limits.lower("streams.runtime.disk._INSERT_ROWS", 3)
+    padding = bytes(limits.either(0, 20_000))
     chance, database = random.Random(memory_bytes), reopen()
     disk, memory = create(database), create(MemoryEngines())
     for step in range(1_200):
-        key, value = b"%d" % chance.randrange(4), chance.choice([None, b"", b"%d" % step, b"%d" % step])
+        key, value = b"%d" % chance.randrange(4), chance.choice([None, b"", *[b"%d" % step + padding] * 2])
         time = max(0, step // 10 - int(chance.expovariate(0.15))) * 100
         start, last = time - chance.choice([0, 100]), time + chance.choice([0, 500, 10**19])
         if kind == "key_values":

@@ -21,6 +21,7 @@ from ottla.streams import (
     Topology,
     serdes,
 )
+from tests.kit.thresholds import Limits
 from tests.streams.lab import TEXT, TIMEOUT_S, Lab, contents, task_states, until
 
 
@@ -182,10 +183,8 @@ def test_keys_expire_after_a_restart(lab: Lab, state_dir: str) -> None:
             lab.totals(counts, {"a": 0, "b": 1, "c": 1})
 
 
-def test_a_file_that_lags_behind_the_commits_is_completed_from_the_changelog(
-    lab: Lab, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr("ottla.streams.runtime.stream_task.SAVE_INTERVAL_MS", 3_600_000)
+def test_a_file_that_lags_behind_the_commits_is_completed_from_the_changelog(lab: Lab, limits: Limits) -> None:
+    limits.lower("streams.runtime.stream_task.SAVE_INTERVAL_MS", 3_600_000)
     left, right, pairs, builder = lab.topic("left", 1), lab.topic("right", 1), lab.topic("pairs", 1), StreamsBuilder()
     lefts = builder.stream(left, **TEXT).peek(lambda _, value: int(value))
     lefts.join(builder.stream(right, **TEXT), str.__add__, JoinWindows(time_difference_ms=3_600_000)).to(pairs, **TEXT)

@@ -280,7 +280,7 @@ mod tests {
     #[test]
     fn a_write_of_more_buffers_than_one_call_takes() {
         let path = std::env::temp_dir().join(format!("ottla-many-buffers-{}", std::process::id()));
-        let parts: Vec<Vec<u8>> = (0..2 * IOV_MAX + 1).map(|n| vec![n as u8; (n + 1) % 7]).collect();
+        let parts: Vec<Vec<u8>> = (0..=2 * IOV_MAX).map(|n| vec![n as u8; (n + 1) % 7]).collect();
         let buffers: Vec<_> = parts.iter().map(|part| IoSlice::new(part)).collect();
         let file = RealFs.open(&path, OpenMode::Create).unwrap();
         file.write_all_at(&buffers, 3).unwrap();

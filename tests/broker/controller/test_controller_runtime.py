@@ -32,6 +32,7 @@ from ottla.broker.metadata.core.records import (
 )
 from ottla.errors import ErrorCode, KafkaError
 from tests.kit.controller import FEATURES
+from tests.kit.thresholds import Limits
 
 _runtimes = itertools.count()
 CLUSTER_ID = "MkU3OEVBNTcwNTJENDM2Qg"
@@ -241,25 +242,27 @@ def test_a_broker_without_heartbeats_is_fenced(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("returns", [False, True])
 def test_a_broker_with_more_partitions_than_fit_a_batch_is_fenced_and_unfenced(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, returns: bool
+    tmp_path: Path, limits: Limits, returns: bool
 ) -> None:
-    follower = Follower()
+    follower, (topics, partitions) = Follower(), limits.either((1, 50), (32, 9_000))
 
     async def work(runtime: ControllerRuntime) -> None:
         await start_broker(runtime)
-        await create(runtime, "a", partitions=50)
-        monkeypatch.setattr("ottla.broker.controller.quorum.BATCH_BYTES_MAX", 1000)
-        monkeypatch.setattr("ottla.broker.controller.runtime.CHANGES_PER_BATCH", 7)
+        for number in range(topics):
+            assert await create(runtime, f"t{number}", partitions=partitions) == [ErrorCode.NONE]
+        limits.lower("broker.controller.quorum.BATCH_BYTES_MAX", 1000)
+        limits.lower("broker.controller.runtime.CHANGES_PER_BATCH", 7)
         runtime.on_broker_lost(1)
         await runtime.committed_offset()
         if returns:
             await start_broker(runtime)
 
     with_runtime(make_runtime(tmp_path, follower), work)
-    (topic,) = follower.delta.topics.values()
     assert follower.delta.brokers[1].fenced != returns
-    states = {(partition.leader, partition.partition_epoch) for partition in topic.partitions.values()}
-    assert states == {(1, 2) if returns else (-1, 1)}
+    states = [
+        (p.leader, p.partition_epoch) for topic in follower.delta.topics.values() for p in topic.partitions.values()
+    ]
+    assert states == [(1, 2) if returns else (-1, 1)] * topics * partitions
 
 
 def test_a_stall_that_ends_at_a_deadline_does_not_fence(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import pytest
 import trio
 import trio.testing
 
-from ottla.broker.controller import tail as metadata_tail
 from ottla.broker.controller.messages import MetadataPart, decode_part, encode_part
 from ottla.broker.controller.quorum import CommittedBatch
 from ottla.broker.controller.tail import MetadataTail
+from tests.kit.thresholds import Limits
 
 
 def batch(base_offset: int, *records: bytes) -> CommittedBatch:
@@ -44,14 +43,13 @@ async def read_on() -> None:
     assert got[0].records == [b"d"]
 
 
-def test_a_reader_that_is_too_far_behind_gets_a_snapshot(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(metadata_tail, "KEPT_BYTES_MAX", 10)
-    trio.run(read_too_late)
+def test_a_reader_that_is_too_far_behind_gets_a_snapshot(limits: Limits) -> None:
+    trio.run(read_too_late, limits.lower("broker.controller.tail.KEPT_BYTES_MAX", 10) - 2)
 
 
-async def read_too_late() -> None:
+async def read_too_late(size_bytes: int) -> None:
     tail = make_tail()
-    tail.on_committed([batch(0, b"x" * 8), batch(1, b"y" * 8)])
+    tail.on_committed([batch(0, b"x" * size_bytes), batch(1, b"y" * size_bytes)])
     part = await tail.read(-1, wait_max_ms=0)
     assert (part.is_snapshot, part.records, part.last_offset) == (True, [b"all"], 1)
     assert not (await tail.read(0, wait_max_ms=0)).is_snapshot

@@ -37,6 +37,16 @@ def test_a_group_id_that_does_not_fit_in_a_record_key_is_rejected() -> None:
     assert group.restarted().fetch_offsets(T0, group_id=longest) == {T0: 5}
 
 
+def test_an_unchanged_offset_is_renewed_before_it_expires() -> None:
+    group = GroupContext()
+    for _ in range(300):  # one and a half retention periods
+        assert group.commit_offsets({T0: 5}, skips_repeats=True) == {ErrorCode.NONE}
+        group.advance(SEVEN_DAYS_MS // 200)
+        assert group.fetch_offsets() == {T0: 5}
+    assert len(group.log) == 150
+    assert group.restarted().fetch_offsets() == {T0: 5}
+
+
 def test_a_client_without_group_membership_may_commit_offsets() -> None:
     group = GroupContext()
     assert group.commit_offsets({T0: 5}) == {ErrorCode.NONE}

@@ -9,6 +9,7 @@ import random
 import time
 from collections.abc import Iterator
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -28,6 +29,7 @@ from ottla.errors import ErrorCode
 from ottla.testing.broker import BrokerProcess
 from tests.kit.groups.wire_members import commit
 from tests.kit.sharer import ACCEPT, REJECT, Sharer, configure
+from tests.kit.thresholds import Limits
 from tests.kit.transactional import TransactionalProducer
 from tests.kit.waiting import wait_until
 from tests.kit.wire import Wire
@@ -141,6 +143,31 @@ def test_corruption_of_more_than_a_mib_is_a_torn_write_only_at_the_end(broker: B
         else:
             assert wire.fetch("t").error_code is ErrorCode.KAFKA_STORAGE_ERROR
             assert segment.stat().st_size == size_bytes
+
+
+@pytest.mark.soak
+def test_compaction_of_more_keys_than_the_default_map_holds(broker: BrokerProcess) -> None:
+    """128 MiB hold about 5 million keys. The last batch replaces a key of each earlier one."""
+    batches, size = 120, 50_000
+    with Wire(broker.port) as wire:
+        wire.create_with("t", cleanup_policy="compact", min_cleanable_dirty_ratio="0", segment_bytes=str(512 * MIB))
+        for first in range(0, batches * size, size):
+            rows = [(key.to_bytes(4), b"", 0, ()) for key in range(first, first + size)]
+            assert wire.produce_batch("t", build_batch(rows)).error_code is ErrorCode.NONE
+        rows = [(key.to_bytes(4), b"new", 0, ()) for key in range(0, batches * size, size)]
+        assert wire.produce_batch("t", build_batch(rows)).error_code is ErrorCode.NONE
+    with Admin(broker.bootstrap_servers) as admin:
+        admin.configs.alter(ResourceType.TOPIC, "t", {"max.compaction.lag.ms": "1"})
+    wait_until(lambda: "log_compacted" in broker.output_path.read_text())
+    restart(broker)
+
+    def offsets() -> Any:
+        return ottla.scan("t", bootstrap_servers=broker.bootstrap_servers).to_arrow()["offset"].to_pylist()
+
+    wait_until(lambda: len(offsets()) == batches * size, pause_s=3, timeout_s=300)
+    assert offsets() == [
+        offset for offset in range(batches * size + batches) if offset % size or offset == batches * size
+    ]
 
 
 def test_compaction_of_several_mib_and_of_more_keys_than_its_map_holds(data_dir: Path) -> None:
@@ -294,15 +321,18 @@ def test_clients_with_more_bytes_than_a_request_or_a_poll_takes(broker: BrokerPr
     assert sorted(received, key=lambda each: each[0]) == sorted(sent)
 
 
-def test_a_follower_that_lags_by_thousands_of_appends_and_many_isr_changes(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("ottla.broker.replication.runtime.PROPOSALS_MAX", 2)
-    monkeypatch.setattr("ottla.broker.replication.manager.PARTITIONS_PER_CALL", 2)
-    monkeypatch.setattr("ottla.broker.controller.core.partition_control.ELECTIONS_MAX", 2)
+def test_a_follower_that_lags_by_thousands_of_appends_and_many_isr_changes(limits: Limits) -> None:
+    count = 5 + max(
+        limits.lower("broker.replication.runtime.PROPOSALS_MAX", 2),
+        limits.lower("broker.replication.manager.PARTITIONS_PER_CALL", 2),
+        limits.lower("broker.controller.core.partition_control.ELECTIONS_MAX", 2),
+    )
     values = [b"%d" % n for n in range(4_200)]
-    with ottla.embedded(brokers=2, settings={"leader.imbalance.check.interval.seconds": "1"}) as cluster:
+    settings = {"leader.imbalance.check.interval.seconds": "1", "broker.session.timeout.ms": "60000"}
+    with ottla.embedded(brokers=2, settings=settings) as cluster:
         first, second = cluster.brokers.values()
         cluster.admin.topics.create(
-            [NewTopic(name="t", assignments=[(1, 2)] * 7, configs={"min.insync.replicas": "2"})]
+            [NewTopic(name="t", assignments=[(1, 2)] * count, configs={"min.insync.replicas": "2"})]
         )
 
         def is_led_by(node_id: int, *, isr: int) -> bool:
@@ -326,17 +356,23 @@ def test_a_follower_that_lags_by_thousands_of_appends_and_many_isr_changes(monke
         wait_until(lambda: is_led_by(1, isr=2))
 
 
-def test_commits_of_more_topics_than_a_grant_holds_and_share_offsets_in_parts(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("ottla.broker.groups.commit_grants.TOPICS_MAX", 2)
-    monkeypatch.setattr("ottla.broker.groups.share.runtime.SMALL_ITEMS_MAX", 2)
+def test_commits_of_more_topics_than_a_grant_holds_and_share_offsets_in_parts(limits: Limits) -> None:
+    topics = [f"t{number}" for number in range(limits.lower("broker.groups.commit_grants.TOPICS_MAX", 2) + 2)]
+    limits.lower("broker.groups.share.runtime.SMALL_ITEMS_MAX", 2)
+    partitions = limits.either(3, 1)
     with ottla.embedded(settings=SETTINGS) as broker:
-        topics = [broker.create_topic(partitions=3) for _ in range(4)]
-        starts = {TopicPartition(topic, index): 10 * n + index for n, topic in enumerate(topics) for index in range(3)}
+        for first in range(0, len(topics), 50):
+            broker.admin.topics.create([NewTopic(name=name, partitions=partitions) for name in topics[first:][:50]])
+        starts = {
+            TopicPartition(topic, index): 10 * n + index
+            for n, topic in enumerate(topics)
+            for index in range(partitions)
+        }
         broker.admin.groups.set_share_offsets("shared", starts)
         with Wire(broker.port) as wire:
             for offset in range(3):
                 assert {commit(wire, "g", offset, topic=topic) for topic in topics} == {ErrorCode.NONE}
         broker.kill()
         broker.start()
-        assert [each.offset for each in broker.admin.offsets.committed("g").values()] == [2] * 4
+        assert [each.offset for each in broker.admin.offsets.committed("g").values()] == [2] * len(topics)
         assert broker.admin.groups.share_offsets("shared") == starts

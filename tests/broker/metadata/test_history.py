@@ -10,6 +10,7 @@ from ottla.broker.metadata.core import history
 from ottla.broker.metadata.core.delta import InconsistentMetadata, MetadataDelta
 from ottla.broker.metadata.core.image import EMPTY_IMAGE, MetadataImage
 from ottla.broker.metadata.core.records import MetadataRecord, NoOpRecord
+from tests.kit.thresholds import Limits
 
 
 def appended(image: MetadataImage, records: Sequence[MetadataRecord]) -> MetadataImage:
@@ -52,11 +53,11 @@ def test_a_copy_does_not_continue_what_happened_after_it(has_restarted: bool) ->
                 history.check_same_history(own, received)
 
 
-def test_only_terms_with_a_broker_evict_earlier_ones(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(history, "TERMS_MAX", 3)
+def test_only_terms_with_a_broker_evict_earlier_ones(limits: Limits) -> None:
+    count = limits.lower("broker.metadata.core.history.TERMS_MAX", 3)
     image = first = election(EMPTY_IMAGE, 1)[-1]
-    for random_bits in (*[None] * 10, 2, 3):
+    for random_bits in (*[None] * 10, *range(2, count + 1)):
         image = election(image, random_bits)[-1]
     assert continues(image, first)
-    later = election(image, 4)[-1]
-    assert (len(later.configs[history.TERMS]), continues(later, image), continues(later, first)) == (3, True, False)
+    later = election(image, count + 1)[-1]
+    assert (len(later.configs[history.TERMS]), continues(later, image), continues(later, first)) == (count, True, False)

@@ -164,3 +164,11 @@ def test_a_recalled_segment_has_whole_objects() -> None:
     assert rows_to_recall(manifest, 15, 35) == (10, manifest.rows[1:4])
     assert rows_to_recall(manifest, 0, 6000) == (880, manifest.rows[88:])
     assert rows_to_recall(replace(manifest, rows=()), 5, 35) == (5, ())
+
+
+@pytest.mark.parametrize(("size_bytes", "count"), [(1 << 18, 64), (1 << 20, 0)])
+def test_a_merged_object_has_at_most_16_mib_of_objects_below_1_mib(size_bytes: int, count: int) -> None:
+    manifest = Manifest()
+    for row in manifest_of(100).rows:
+        manifest = manifest.appended(replace(row, size_bytes=size_bytes), [])
+    assert len(rows_to_merge(manifest, config())) == count

@@ -16,11 +16,11 @@ import pytest
 
 import ottla
 from ottla.client import Admin, Consumer, Producer, ResourceType, TopicPartition, sync
-from ottla.client._consumer import running
 from ottla.client._producer import producer as producing
 from ottla.errors import FencedError, KafkaError
 from ottla.testing.cluster import free_ports
 from ottla.testing.embedded import EmbeddedBroker
+from tests.kit.thresholds import Limits
 from tests.kit.waiting import wait_until
 
 pytestmark = pytest.mark.anyio
@@ -243,12 +243,14 @@ def test_a_consumer_whose_last_commit_is_rejected_still_leaves(broker: EmbeddedB
 
 
 async def test_run_handles_partitions_that_arrive_while_it_is_full(
-    broker: EmbeddedBroker, topic: str, monkeypatch: pytest.MonkeyPatch
+    broker: EmbeddedBroker, topic: str, limits: Limits
 ) -> None:
-    monkeypatch.setattr(running, "WAITING_MAX", 2)
+    values = [b"%d" % number for number in range(limits.lower("client._consumer.running.WAITING_MAX", 2) + 1)]
     other, go, seen = broker.create_topic(), anyio.Event(), []
     async with Producer(broker.bootstrap_servers) as producer:
         await producer.send(other, b"late")
+        for value in values[3:]:  # the topic has the first three
+            await producer.send(topic, value)
 
     async def handle(record: Any) -> None:
         seen.append(record.value)
@@ -264,9 +266,9 @@ async def test_run_handles_partitions_that_arrive_while_it_is_full(
         await consumer.subscribe([topic, other])
         await until(lambda: b"late" in seen)
         go.set()
-        await until(lambda: len(seen) == 4)
+        await until(lambda: len(seen) == len(values) + 1)
         tasks.cancel_scope.cancel()
-    assert sorted(seen) == [b"0", b"1", b"2", b"late"]
+    assert sorted(seen) == sorted([*values, b"late"])
 
 
 async def test_a_cancelled_request_keeps_its_connection_usable(broker: EmbeddedBroker, topic: str) -> None:

@@ -18,6 +18,7 @@ from ottla.client._consumer.core import share_prefetch
 from ottla.client.sync import Producer, ShareConsumer
 from ottla.errors import KafkaError
 from ottla.testing.embedded_cluster import EmbeddedCluster
+from tests.kit.thresholds import Limits
 from tests.kit.waiting import wait_until
 
 LOCK_S = 1.0
@@ -97,11 +98,14 @@ def test_buffered_jobs_keep_their_locks(cluster: EmbeddedCluster, renews: bool) 
 
 @pytest.mark.usefixtures("prefetching")
 @pytest.mark.alone
-def test_jobs_that_are_not_decompressed_yet_keep_their_locks(
-    cluster: EmbeddedCluster, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr("ottla.client._consumer.share_buffer.BUFFERED_BYTES_MAX", 0)
-    queue = queue_of(cluster, partitions=1, jobs=4, record_lock_duration_ms="1000")
+def test_jobs_that_are_not_decompressed_yet_keep_their_locks(cluster: EmbeddedCluster, limits: Limits) -> None:
+    padding = b" " * (limits.lower("client._consumer.share_buffer.BUFFERED_BYTES_MAX", 0) * 2 // 3)
+    queue = queue_of(cluster, partitions=1, jobs=0, record_lock_duration_ms="1000")
+    with Producer(
+        cluster.bootstrap_servers, linger_ms=60_000, compression_type="zstd", max_request_size=1 << 25
+    ) as out:
+        for number in range(4):
+            out.send(queue, b"%d%s" % (number, padding))
     with closing(worker(cluster, queue, max_poll_records=1)) as consumer:
         next_job(consumer)
         work(consumer, 1.5 * LOCK_S)

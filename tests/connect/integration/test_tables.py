@@ -32,6 +32,7 @@ from tests.kit.commands import Ottla, Ran, ottla
 from tests.kit.connect_worker import alone
 from tests.kit.operating import OTTLA
 from tests.kit.sinks import records_of, rows_of
+from tests.kit.thresholds import Limits
 from tests.kit.waiting import wait_until
 
 __all__ = ["ottla"]
@@ -316,6 +317,23 @@ def test_valid_records_of_other_producers_fit_and_invalid_ones_do_not(lab: Lab, 
     assert rows == [{"at": at}, {"at": at}, {"a": 1}, {"at": at}, {"big": 2**64 - 1}, {"a": 2}]
 
 
+@pytest.mark.soak
+def test_records_that_expand_beyond_the_real_bound(lab: Lab) -> None:
+    lab.write({"a": [{f"f{number}": 1 for number in range(50)}]})
+    lab.synced()
+    lab.write(*({"a": [{}] * count} for count in (40_000, 40_001, 200_000, *range(40_002, 40_008))))
+    assert lab.sync("--config", "max.bytes=100000", "--dead-letter-topic", f"{lab.topic}-dead").status == 0
+    table = tables.table_at(lab.location)
+    assert sorted(table.scan(selected_fields=("_kafka_offset",)).to_arrow()[0].to_pylist()) == [0, 1, 2, *range(4, 10)]
+    assert [letter["__connect.errors.offset"] for letter in lab.dead_letters()] == [b"3"]
+    assert max(int(each.summary["added-records"] or 0) for each in table.snapshots() if each.summary) < 8
+
+
+def test_a_field_and_a_type_that_appear_after_the_sample_of_a_batch(lab: Lab) -> None:
+    lab.write(*({"n": number} for number in range(150)), {"n": 0.5}, {"n": 1, "late": "x"})
+    assert lab.synced()[-3:] == [{"n": 149, "late": None}, {"n": 0.5, "late": None}, {"n": 1, "late": "x"}]
+
+
 def test_a_row_keeps_its_large_values_when_its_key_changes(lab: Lab) -> None:
     def event(operation: str, after: Any) -> dict[str, Any]:
         return {"op": operation, "before": None, "after": after, "source": {"connector": "postgresql"}}
@@ -330,6 +348,32 @@ def test_a_row_keeps_its_large_values_when_its_key_changes(lab: Lab) -> None:
     assert lab.synced("--upsert") == [{"id": 2, "text": "large"}]
     move(b'{"id":2}', b'{"id":3}', 3)
     assert lab.synced("--upsert") == [{"id": 3, "text": "large"}]
+
+
+@pytest.mark.slow
+def test_a_replay_of_several_batches_undoes_no_newer_record(
+    servers: str, tmp_path: Path, ottla: Ottla, limits: Limits
+) -> None:
+    limits.lower("connect.runtime.replay.RECORDS_MAX", 3)
+    count = limits.lower("connect.runtime.replay.KEYED_RECORDS_MAX", 3) + 5
+    lab = Lab(servers, f"replayed-{count}", tmp_path, ottla)
+    keys, dead = [b"%d" % number for number in range(count)], f"{lab.topic}-dead"
+    lab.write({"n": 0}, keys=[b"first"])
+    lab.synced("--upsert")
+    # Key 0 has a dead letter in the first batch and in the last. Keys 1 and 2 have newer records.
+    lab.write(*({"n": str(number)} for number in (*range(count), -3)), keys=[*keys, keys[0]])
+    lab.write({"n": -1}, None, keys=keys[1:3])
+    assert lab.synced("--upsert", "--dead-letter-topic", dead) == [{"n": 0}, {"n": -1}]
+    config = {"name": "lake", "connector.class": "IcebergSink", "topics": lab.topic, "upsert": "true"}
+    config |= {"location": f"file://{lab.location}", "errors.tolerance": "all"}
+    config |= {"errors.deadletterqueue.topic.name": dead}
+    config |= {"transforms": "c", "transforms.c.type": "Cast$Value", "transforms.c.spec": "n:int64"}
+    config["name"] = lab.dead_letters()[0]["__connect.errors.connector.name"].decode()
+    (file := tmp_path / "fixed.json").write_text(json.dumps(config))
+    for sent in count - 2, 0:
+        found = ottla("connect", "replay", file, "-b", servers, "--json").json
+        assert (found["sent"], found["failed"]) == (sent, 0)
+    assert sorted(row["n"] for row in lab.synced("--upsert")) == [-3, -1, 0, *range(3, count)]
 
 
 def test_an_upsert_table_with_a_file_above_1_mib_survives_a_restart(lab: Lab) -> None:

@@ -335,6 +335,7 @@ class GroupContext:
         retention_ms: int = -1,
         topic_id: uuid.UUID | None = None,
         version: int = 9,
+        skips_repeats: bool = False,
     ) -> int:
         topics: dict[str, list[OffsetCommitRequestPartition]] = {}
         for (topic, partition), offset in offsets.items():
@@ -357,7 +358,7 @@ class GroupContext:
             ),
         )
         caller = self.caller(version=version)
-        self.run(self.machine.offsets.commit(request, caller, self.now))
+        self.run(self.machine.offsets.commit(request, caller, self.now, skips_repeats=skips_repeats))
         return caller.token
 
     def commit_offsets(self, offsets: Mapping[tuple[str, int], int], **options: Any) -> set[ErrorCode]:

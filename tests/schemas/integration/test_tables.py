@@ -14,6 +14,7 @@ import httpx
 import pytest
 
 import ottla
+from ottla._schemas.avro_codec import AvroCodec
 from ottla._schemas.framing import ID_HEADERS, with_id
 from ottla._schemas.logical import INFINITE
 from ottla._schemas.lookup import Schemas
@@ -27,6 +28,7 @@ from ottla.testing.embedded import EmbeddedBroker
 pytest.importorskip("duckdb")
 from ottla.offline.decoded import BadRecords
 from ottla.offline.sql import QueryError, Session
+from tests.kit.thresholds import Limits
 
 
 def write(broker: EmbeddedBroker, topic: str, values: Iterable[bytes | None]) -> None:
@@ -258,3 +260,37 @@ def test_nanoseconds_and_infinity_reach_the_result(broker: EmbeddedBroker) -> No
     query = f"select MicroTimestamp > '9999-01-01', Date < '0001-01-01', MicroTimestamp, Date from \"{topic}\""
     (found,), _ = run(broker, query)
     assert found[:2] == (True, True)
+
+
+@pytest.mark.parametrize("limit", ["SCHEMAS_MAX", "SURVEY_BYTES_MAX"])
+def test_a_kind_of_record_beyond_the_survey_is_an_error_and_no_row_of_nulls(
+    broker: EmbeddedBroker, limits: Limits, limit: str
+) -> None:
+    def framed(name: str, version: int, text: str = "") -> bytes:
+        schema = {"type": "record", "name": name, "doc": str(version), "fields": [{"name": name, "type": "string"}]}
+        schema["fields"] += [{"name": f"v{version}", "type": "int", "default": 0}]  # type: ignore[operator]
+        url = f"{broker.registry_url}/subjects/{topic}-{name}{version}/versions"
+        schema_id = httpx.post(url, json={"schema": json.dumps(schema)}).json()["id"]
+        return with_id(schema_id, AvroCodec({"": json.dumps(schema)}).write({name: text, f"v{version}": 1}))
+
+    limits.lower("offline.decoded.SAMPLE_RECORDS", 2)
+    topic, size = broker.create_topic(), limits.lower(f"offline.decoded.{limit}", 3)
+    if limit == "SCHEMAS_MAX":
+        early = [framed("a", version) for version in range(size)]
+    else:
+        early = [framed("a", 0, "x" * 900_000)] * (size // 900_000 + 60)
+    write(broker, topic, [*early, framed("b", 0, "late")])
+    with pytest.raises(DecodeError, match=f"offset {len(early)}"):
+        scan(broker, topic)
+
+
+def test_a_json_field_beyond_the_sample_has_a_column_if_the_newest_records_have_it(broker: EmbeddedBroker) -> None:
+    topic = broker.create_topic()
+    write(broker, topic, [*[b'{"n": 1}'] * 3_000, b'{"n": 1, "new": 2}'])
+    assert run(broker, f'SELECT sum(n), sum(new) FROM "{topic}"')[0] == [(3_001, 2)]
+
+
+def test_an_object_with_more_names_than_become_columns_keeps_its_values(broker: EmbeddedBroker) -> None:
+    topic, values = broker.create_topic(), [{f"{n}-{m}": m for m in range(400)} for n in range(3)]
+    write(broker, topic, [json.dumps({"by_user": value}).encode() for value in values])
+    assert [json.loads(row["by_user"]) for row in scan(broker, topic)] == values

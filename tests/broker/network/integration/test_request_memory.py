@@ -8,6 +8,7 @@ import struct
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 
 import pytest
 
@@ -95,3 +96,16 @@ def test_announcing_large_requests_takes_nothing(limited: BrokerProcess) -> None
     with stalled(limited, count=50, announced_bytes=16 * MIB, sent_bytes=1000) as senders:
         produce(limited, 15 * MIB)
         assert not any(map(is_closed, senders))
+
+
+@pytest.mark.soak
+def test_the_default_limit_bounds_partial_requests(data_dir: Path) -> None:
+    with BrokerProcess(data_dir, settings={"message.max.bytes": str(16 * MIB)}) as broker:
+        with Wire(broker.port) as wire:
+            wire.create("topic")
+        before_bytes = memory_bytes(broker)
+        forget_peak(broker)
+        with stalled(broker, count=60, announced_bytes=16 * MIB, sent_bytes=15 * MIB):
+            assert 200 * MIB < memory_bytes(broker, "VmHWM") - before_bytes < 450 * MIB  # 900 MiB without the limit
+            produce(broker, 100, times=20)
+            produce(broker, MIB)

@@ -15,7 +15,6 @@ import trio
 import ottla
 from ottla.broker.config.endpoints import Endpoint
 from ottla.broker.node import Server
-from ottla.broker.remote import wal
 from ottla.broker.remote.core.manifest import Manifest
 from ottla.broker.remote.folder import Folder
 from ottla.client import LATEST, NewTopic, OffsetAndMetadata, ResourceType, TopicPartition
@@ -39,6 +38,7 @@ from tests.kit.buckets import (
 )
 from tests.kit.commands import Ottla
 from tests.kit.commands import ottla as command  # noqa: F401
+from tests.kit.thresholds import Limits
 from tests.kit.waiting import wait_until
 from tests.kit.wire import ClosedByBroker, Wire
 
@@ -46,12 +46,17 @@ ORDERS = TopicPartition("orders", 0)
 COORDINATED = "__consumer_offsets", "__transaction_state"
 
 
-def test_batches_beyond_the_size_of_an_object_are_stored(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(wal, "OBJECT_BYTES_MAX", 1000)
-    values = [bytes([number]) * size_bytes for number, size_bytes in enumerate((10, 5000, 600, 600, 900, 10) * 3)]
+def test_batches_beyond_the_size_of_an_object_are_stored(tmp_path: Path, limits: Limits) -> None:
+    unit = limits.lower("broker.remote.wal.OBJECT_BYTES_MAX", 1000) // 100
+    values = [
+        bytes([number]) * size * unit for number, size in enumerate((1, 150, 60, 60, 90, 1) * limits.either(3, 1))
+    ]
+    configs = DISKLESS | {"max.message.bytes": str(32 << 20)}
     with ottla.embedded(settings=bucket_settings(tmp_path)) as broker:
-        broker.admin.topics.create([NewTopic(name="orders", partitions=3, configs=DISKLESS)])
-        with Producer(broker.bootstrap_servers, batch_size=1) as producer:
+        broker.admin.topics.create([NewTopic(name="orders", partitions=3, configs=configs)])
+        with Producer(
+            broker.bootstrap_servers, batch_size=1, max_request_size=32 << 20, buffer_memory_bytes=256 << 20
+        ) as producer:
             for value in values:
                 for partition in range(3):
                     producer.send("orders", value, partition=partition)
