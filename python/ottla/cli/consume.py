@@ -245,10 +245,9 @@ async def _start(consumer: Consumer, topic: str, group: str | None, partition: i
 
 
 def _line(record: ConsumerRecord, *, keys: bool, as_json: bool) -> bytes:
-    key: Any = record.key
-    value: Any = record.value
-    if type(key) is partial or type(value) is partial:
-        record = record.decoded(*(part() if isinstance(part, partial) else part for part in (key, value)))
+    parts: tuple[Any, Any] = record.key, record.value
+    if type(parts[0]) is partial or type(parts[1]) is partial:
+        record = record.decoded(*(part() if isinstance(part, partial) else part for part in parts))
     if not as_json:
         value = b"" if record.value is None else record.value
         return (b"" if record.key is None else record.key) + b"\t" + value if keys else value
