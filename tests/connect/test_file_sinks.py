@@ -9,6 +9,7 @@ from contextlib import suppress
 from datetime import UTC, date, datetime
 from decimal import Decimal
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -259,3 +260,10 @@ def test_a_sparse_list_beyond_the_real_bound_is_rejected(tmp_path: Path) -> None
     values = [{"a": [{f"f{number}": 1 for number in range(500)}, *[{"f0": 1}] * 40_000]}, {"a": [{"f0": 1}]}]
     files, rejected = written(tmp_path, records_of(values), format="parquet")
     assert (rows_of(files), rejected) == (values[1:], [0])
+
+
+def test_max_bytes_finishes_files_early_and_loses_no_record(tmp_path: Path) -> None:
+    values = [{"n": number} for number in range(7)]
+    records = [record.derive(consumed=SimpleNamespace(value=bytes(10))) for record in records_of(values)]
+    files, rejected = written(tmp_path, records, format="avro", max_bytes=30)
+    assert (rows_of(files), len(files), rejected) == (values, 3, [])

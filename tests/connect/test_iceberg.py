@@ -197,6 +197,19 @@ def test_files_manifests_and_snapshots_stay_few(topic: Topic, tmp_path: Path, up
     assert len(list(tmp_path.glob("metadata/*.metadata.json"))) == 11
 
 
+def test_nothing_is_deleted_from_a_table_with_gc_disabled(topic: Topic, tmp_path: Path) -> None:
+    topic.add({"n": 0})
+    sync(topic, tmp_path, **TIDY)
+    edit_metadata(tmp_path, lambda metadata: metadata["properties"].update({"gc.enabled": "false"}))
+    seen = set[Path]()
+    for number in range(1, 5):
+        seen |= set(tmp_path.glob("*/*"))
+        topic.add({"n": number})
+        sync(topic, tmp_path, **TIDY)
+    assert seen <= set(tmp_path.glob("*/*"))
+    assert len(table_at(tmp_path).snapshots()) >= 5
+
+
 def test_a_file_with_many_deleted_rows_is_rewritten(topic: Topic, tmp_path: Path) -> None:
     for value, keys in (({"n": 1}, 2000), (None, 1500)):
         for key in range(keys):

@@ -284,3 +284,11 @@ def test_a_record_rejected_during_a_dead_letter_write_waits_for_its_own() -> Non
     assert [run.first_offset for run in waiting] == [0, 2]
     machine.on_dead_letters(waiting)
     assert [run.first_offset for run in machine.dead_letters()] == [1]
+
+
+def test_offsets_without_records_are_passed_over_and_unfinished_ones_stay() -> None:
+    machine = Coordinator().load()
+    assert acquire(machine, [0, 1]) == [0, 1]
+    machine.pass_over(2, 5)
+    assert (machine.start_offset, machine.next_fetch_offset()) == (0, 5)
+    assert acquire(machine, [5]) == [5]
