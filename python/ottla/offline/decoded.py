@@ -162,10 +162,11 @@ class Rows:
             raise self._unavailable(sample[0], error) if sample else error from None
         if columns is not None:
             self._type = type_of_arrow(pa.struct(columns))
-        self._fields = {
-            f"value{field.name}" if columns is None and field.name.lower() in METADATA | RAW else field.name: field
-            for field in row_type(self._type).fields
-        }
+        elif has_columns(self._type) and _has_nul(self._type):
+            self._type = _without_nested_nul(self._type)
+        fields = row_type(self._type).fields
+        names = [field.name for field in fields]
+        self._fields = dict(zip(_column_names(names) if columns is None else names, fields, strict=True))
         self._columns = columns or pa.schema([(name, arrow_type(f.type)) for name, f in self._fields.items()])
 
     def _find_type(self, values: list[bytes]) -> tuple[Type, Callable[..., Any]]:
@@ -318,6 +319,30 @@ class Rows:
         (row,) = batch.slice(0, 1).drop_columns("timestamp").to_pylist()
         headers = [(header["key"], header["value"]) for header in row.pop("headers") or ()]
         return ConsumerRecord(topic=self._topic, timestamp_ms=batch["timestamp"][0].value or -1, headers=headers, **row)
+
+
+def _column_names(fields: list[str]) -> list[str]:
+    """Rename the fields that have a reserved name, or a NUL, at which Arrow's C interface ends a name."""
+    taken, found = {name.lower() for name in (*fields, *METADATA, *RAW)}, []
+    counts: dict[str, int] = {}
+    for field in fields:
+        name = stem = f"value{field}" if field.lower() in METADATA or field.lower() in RAW else field.replace("\0", "_")
+        while stem != field and name.lower() in taken:
+            counts[stem] = counts.get(stem, 0) + 1
+            name = f"{stem}_{counts[stem]}"
+        taken.add(name.lower())
+        found.append(name)
+    return found
+
+
+def _has_nul(type_: Type) -> bool:
+    return any("\0" in field.name or _has_nul(field.type) for field in type_.fields) or any(map(_has_nul, type_.parts))
+
+
+def _without_nested_nul(row: Type) -> Type:
+    """A column with a NUL in a nested name becomes JSON text, because the truncated name could hide another field."""
+    fields = tuple(replace(field, type=ANY) if _has_nul(field.type) else field for field in row.fields)
+    return replace(row, fields=fields, parts=tuple(map(_without_nested_nul, row.parts)))
 
 
 def _are_framed(values: list[bytes]) -> bool:

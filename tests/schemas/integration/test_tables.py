@@ -294,3 +294,17 @@ def test_an_object_with_more_names_than_become_columns_keeps_its_values(broker: 
     topic, values = broker.create_topic(), [{f"{n}-{m}": m for m in range(400)} for n in range(3)]
     write(broker, topic, [json.dumps({"by_user": value}).encode() for value in values])
     assert [json.loads(row["by_user"]) for row in scan(broker, topic)] == values
+
+
+def test_each_field_gets_a_column_whatever_its_name(broker: EmbeddedBroker) -> None:
+    value = {"_offset": 1, "value_offset": 2, "x\0y": 3, "x": 4, "": 5}
+    write(broker, topic := broker.create_topic(), [json.dumps(value).encode()])
+    (row,) = scan(broker, topic)
+    assert list(row.items())[:5] == [("value_offset_1", 1), ("value_offset", 2), ("x_y", 3), ("x", 4), ("", 5)]
+    assert run(broker, f'select * exclude (_timestamp) from "{topic}"')[0] == [(1, 2, 3, 4, 5, 0, 0, None)]
+
+
+def test_a_nested_name_does_not_hide_another(broker: EmbeddedBroker) -> None:
+    write(broker, topic := broker.create_topic(), [json.dumps({"s": {"x\0y": 1, "x": 2}}).encode()])
+    ((text,),) = run(broker, f'select s from "{topic}"')[0]
+    assert json.loads(text) == {"x\0y": 1, "x": 2}
