@@ -3,8 +3,10 @@
 import json
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
+from datetime import date, datetime
 from pathlib import Path
 from typing import Any
+from uuid import UUID
 
 import httpx
 import pydantic
@@ -12,6 +14,7 @@ import pytest
 
 from ottla._schemas.subjects import topic_of
 from ottla.client import serializers, sync
+from ottla.client.lowlevel import partition_for
 from ottla.streams import (
     KeyQuery,
     Materialized,
@@ -24,6 +27,7 @@ from ottla.streams import (
     serdes,
 )
 from ottla.streams.config import log_and_continue
+from ottla.streams.key_partitions import WritersPlacement
 from ottla.testing.embedded import EmbeddedBroker
 from tests.streams.lab import Lab, contents, until
 
@@ -157,6 +161,25 @@ def test_a_rekeyed_stream_follows_the_writer_of_its_table(setup: Setup) -> None:
         until(lambda: rows(streams) == {n: f"c{n}" for n in range(30)} | {0: "new"})
 
 
+@pytest.mark.parametrize(
+    ("base", "name", "stored", "value"),
+    [
+        ("string", "data.Uuid", str(UUID(int=7)), UUID(int=7)),
+        ("int", "time.Date", 3, date(1970, 1, 4)),
+        ("long", "time.MicroTimestamp", 5, datetime.fromisoformat("1970-01-01T00:00:00.000005Z")),
+    ],
+)
+def test_a_typed_key_is_in_the_partition_of_its_captured_form(
+    setup: Setup, base: str, name: str, stored: Any, value: Any
+) -> None:
+    topic, kind = f"{setup.lab.name}-rows", key_class(id=(type(value), ...))
+    field = {"name": "id", "type": {"type": base, "connect.name": f"io.debezium.{name}"}}
+    schema = {"type": "record", "name": "Key", "fields": [field]}
+    data = serializers.avro(setup.url, schema, subject=f"{topic}-key").serialize({"id": stored})
+    placement = WritersPlacement(topic, serializers.avro(setup.url, kind), f"{topic}-placement", is_known=True)
+    assert placement.partition(kind(id=value), 2**30) == partition_for(data, 2**30)
+
+
 def test_a_stream_and_a_table_with_different_ids_stop_until_they_are_repartitioned(setup: Setup) -> None:
     clicks, customers, out = (setup.lab.topic(name, 3) for name in ("clicks", "customers", "out"))
     setup.capture(customers, {n: f"c{n}" for n in range(30)})
@@ -248,6 +271,23 @@ def test_a_new_version_of_a_stores_key(setup: Setup, serde_of: Any, fields: Any,
         feed(driver, region="eu")
         found = {key: value.value for key, value in driver.get_state_store("result").all()}
         assert found == {kind(id=1): 2, kind(id=1, region="eu"): 1}
+
+
+@pytest.mark.parametrize("serde_of", FORMATS)
+def test_a_stored_key_with_a_uuid_is_found_after_a_new_version(setup: Setup, serde_of: Any) -> None:
+    def count(kind: Any) -> Topology:
+        builder, keys = StreamsBuilder(), serde_of(setup.url, kind)
+        numbers = builder.stream("in", key_serde=JSON, value_serde=JSON)
+        numbers.group_by(lambda _, n: kind(id=UUID(int=n)), key_serde=keys).count(Materialized(name="result"))
+        return builder.build()
+
+    def feed(driver: TopologyTestDriver) -> None:
+        driver.create_input_topic("in", JSON, JSON).pipe_input("key", 1)
+
+    old, new = key_class(id=(UUID, ...)), key_class(id=(UUID, ...), region=(str | None, None))
+    with upgraded(setup, count(old), count(new), feed) as driver:
+        feed(driver)
+        assert [value.value for _, value in driver.get_state_store("result").all()] == [2]
 
 
 def test_subscriptions_survive_a_new_field_of_the_left_value(setup: Setup) -> None:

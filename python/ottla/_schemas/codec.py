@@ -76,6 +76,10 @@ class Codec:
     def _from_shown(self) -> Convert | None:
         return from_shown(self.type)
 
+    def as_stored(self, value: Any) -> Any:
+        """Undo the conversions of `read_shown`. It changes the value in place."""
+        return self._from_shown(value) if self._from_shown else value
+
     def writer(self, prefix: bytes = b"", source: Source = PLAIN) -> Write:
         """Return a new function that checks a value, and encodes it after `prefix`."""
         raise NotImplementedError
@@ -86,8 +90,7 @@ class Codec:
 
     def write_text(self, text: bytes) -> bytes:
         """Encode a value that is given as JSON, or as plain text if the schema is a string."""
-        value = from_text(text, self.type)
-        value = self._from_shown(value) if self._from_shown else value
+        value = self.as_stored(from_text(text, self.type))
         try:
             return self._write_parsed(value)
         except ValueError:

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import suppress
+from datetime import date, time
 from decimal import Decimal
 from functools import partial
 from typing import Any
@@ -22,14 +23,19 @@ def to_shown(type_: Type) -> Convert | None:
 
 
 def from_shown(type_: Type) -> Convert | None:
-    """Return the inverse of `to_shown`, for parsed JSON. Values that are given as they are stored stay so."""
+    """Return the inverse of `to_shown`, which also takes parsed JSON. Values in their stored form stay so."""
 
     def storing(meant: Type) -> Convert:
         logical = LOGICAL[meant.connect_name]
         write: Convert = _with_scale if logical.base == "record" else writer_of(logical, meant.scale)
         if meant.kind == "decimal":
             return lambda value: write(Decimal(value)) if type(value) in (int, Decimal) else value
-        return lambda value: write(parse_moment(meant.kind, value)) if type(value) is str else value
+
+        def store(value: Any) -> Any:
+            moment = parse_moment(meant.kind, value) if type(value) is str else value
+            return write(moment) if isinstance(moment, date | time) else value
+
+        return store
 
     return _for_parts(type_, storing)
 

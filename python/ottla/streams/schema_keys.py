@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, replace
 from functools import cached_property, partial
 from typing import TYPE_CHECKING, Any, Protocol
+from uuid import UUID
 
 from msgspec import UNSET
 
@@ -139,10 +140,12 @@ def as_written_by(codec: Codec, key: Any, own: bytes) -> bytes:
         payload = split_id(own)[1]
         if {field.name for field in codec.type_of(payload).fields} >= fields_of(key).keys():
             return payload
-    return codec.write(codec.convert(_projected(key, codec.type)))
+    return codec.write(codec.convert(codec.as_stored(_projected(key, codec.type))))
 
 
 def _projected(value: Any, type_: Type) -> Any:
+    if type_.kind == "string" and isinstance(value, UUID):
+        return str(value)
     if type_.kind != "record" or not isinstance(fields := fields_of(value), Mapping):
         return getattr(value, "value", value)  # of an enum
     return {field.name: _projected(fields[field.name], field.type) for field in type_.fields if field.name in fields}
