@@ -201,6 +201,35 @@ def test_columns_that_earlier_records_lack_are_named(server: PostgreSql, caplog:
     assert re.findall(r"public\.t has new or renamed columns: (\w+)", caplog.text) == ["flag", "remark"]
 
 
+@pytest.mark.parametrize("constraint", ["", "NOT NULL"])
+def test_a_column_whose_default_was_dropped_is_named(
+    server: PostgreSql, caplog: pytest.LogCaptureFixture, constraint: str
+) -> None:
+    """Django's AddField does this."""
+    with started(server, schema_constraints=False) as source:
+        server.execute("INSERT INTO t VALUES (1)")
+        assert told(source, 1) == [("c", 1)]
+        server.execute(
+            f"ALTER TABLE t ADD note text, ADD n int DEFAULT 3 {constraint}; ALTER TABLE t ALTER n DROP DEFAULT"
+        )
+        server.execute("INSERT INTO t VALUES (2, NULL, 1)")
+        assert told(source, 1) == [("c", 2)]
+    assert caplog.text.count("public.t has new or renamed columns: n.") == 1
+
+
+@pytest.mark.parametrize("identity", ["DEFAULT", "FULL"])
+def test_an_omitted_large_value_is_named_once(
+    server: PostgreSql, caplog: pytest.LogCaptureFixture, identity: str
+) -> None:
+    server.execute(f"ALTER TABLE t ADD n int, ADD note text, REPLICA IDENTITY {identity}")
+    server.execute("ALTER TABLE t ALTER note SET STORAGE EXTERNAL; UPDATE t SET note = repeat('x', 9000)")
+    with started(server) as source:
+        server.execute("UPDATE t SET n = 1; UPDATE t SET n = 2")
+        notes = {value["after"]["note"] for value in source.values(2)}
+    assert notes == {"x" * 9000 if identity == "FULL" else "__debezium_unavailable_value"}
+    assert caplog.text.count("ALTER TABLE public.t REPLICA IDENTITY FULL") == (0 if identity == "FULL" else 1)
+
+
 def test_a_table_that_leaves_the_users_publication(server: PostgreSql, caplog: pytest.LogCaptureFixture) -> None:
     server.execute("CREATE PUBLICATION dbz_publication FOR TABLE t")
     with started(server, publication_autocreate_mode="disabled") as source:

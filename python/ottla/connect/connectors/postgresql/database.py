@@ -41,6 +41,8 @@ _COLUMNS: Final = """
         CASE attgenerated WHEN '' THEN pg_get_expr(adbin, adrelid) END
     FROM pg_attribute JOIN pg_type t ON t.oid = atttypid LEFT JOIN pg_attrdef ON (adrelid, adnum) = (attrelid, attnum)
     WHERE attrelid = %s AND attnum > 0 AND NOT attisdropped ORDER BY attnum"""
+_FILLED: Final = "SELECT attname FROM pg_attribute WHERE attrelid = %s AND attnum > 0 AND (attnotnull OR atthasmissing)"
+"""`atthasmissing` marks a column that was added with a default, also after that default has been dropped."""
 _TYPES: Final = """
     SELECT t.oid, typname, typbasetype, typtypmod,
         CASE WHEN typinput = 'array_in'::regproc AND typdelim = ',' THEN typelem END,
@@ -133,6 +135,10 @@ class Database:
         if (oid := self._oid(table)) is None:
             return None
         return self.logged(Relation(oid, table, True, [Attribute(True, *row[:3]) for row in self.query(_COLUMNS, oid)]))
+
+    def filled_columns(self, oid: int) -> list[str]:
+        """Return the columns that are NOT NULL, or that were added with a default."""
+        return [name for (name,) in self.query(_FILLED, oid)]
 
     def logged(self, relation: Relation, with_nulls: Collection[str] = ()) -> Table[PlainColumn]:
         """Return a table as the slot describes it. Keys, NOT NULL and defaults come from the current catalog.

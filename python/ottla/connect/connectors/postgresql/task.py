@@ -50,6 +50,10 @@ _OID: Final = struct.Struct(">I").unpack_from
 _IMPORTED: Final = ("lsn", "lsn_proc", "lsn_events_processed", "txId")
 _CATALOG_PAUSE: Final = 20
 """How many times longer than a check of the publication the pause after it is, since a catalog can be large."""
+_OMITTED: Final = (
+    "an update of %(table)s has %(placeholder)s in place of a large value that it did not change. Upserting sinks keep "
+    "the old value, but consumers, Streams, SQL and files get this text: ALTER TABLE %(table)s REPLICA IDENTITY FULL"
+)
 _MESSAGE_KEY: Final = named(api.struct({"prefix": optional(STRING)}), "connector.postgresql.MessageKey")
 
 
@@ -211,6 +215,7 @@ class PostgresTask(LogTask[PostgresConfig]):
         self._replication.start(self._lsn, publication.names())
         self._tables: dict[int, _Logged | None] = {}
         self._unavailable = Unavailable(unavailable(STRING, self.config.unavailable_value_placeholder))
+        self._with_omissions: set[TableId] = set()
         self._transaction, self._count = 0, 0
         """The commit position of the current transaction, or 0, and the number of its changes so far."""
         self._delivered = offset.get("transaction", 0), offset.get("changes", 0)
@@ -306,6 +311,9 @@ class PostgresTask(LogTask[PostgresConfig]):
         before = None if old is None else logged.row(old, is_key)
         after = None if new is None else logged.row(new)
         table, operation = logged.table, OPERATIONS[data[START]]
+        if after is not None and self._unavailable in after and table.id not in self._with_omissions:
+            self._with_omissions.add(table.id)
+            log.warning(_OMITTED, {"table": table.id, "placeholder": self._unavailable})
         if self.chunks.scans:
             self._note(table, operation, table.row(before), table.row(after))
         self.emit(records, table, operation, before, after, source)
@@ -338,7 +346,7 @@ class PostgresTask(LogTask[PostgresConfig]):
                 self._tables[oid] = _Logged(message, self.database) if self.config.wants(table) else None
                 self.on_altered(table)
                 if logged := self._tables[oid]:
-                    self.note_columns(logged.table)
+                    self.note_columns(logged.table, self.database.filled_columns(oid))
             case pgoutput.Truncate(oid):
                 kept = self._next_change(records, lsn)
                 if logged := self._tables[oid]:
