@@ -140,10 +140,14 @@ def test_no_python_object_grows_with_the_names_that_were_used() -> None:
 
 @pytest.mark.soak
 def test_memory_levels_off(data_dir: Path) -> None:
-    """This also sees Rust's memory. Bounded caches and the metadata log's tail fill up in the first 5000 rounds."""
+    """This also sees Rust's memory. Bounded caches fill up in the first half.
+
+    The metadata log stays in memory until a snapshot. The default of one in 4400 rounds looks like growth.
+    """
+    settings = SHORT_EXPIRY | {"metadata.log.max.record.bytes.between.snapshots": "200000"}
     rounds = int(os.environ.get("SOAK_ROUNDS", "20000"))
     resident_bytes = []
-    with BrokerProcess(data_dir, settings=SHORT_EXPIRY) as broker, connect(broker) as wire:
+    with BrokerProcess(data_dir, settings=settings) as broker, connect(broker) as wire:
         for number in range(rounds):
             use_once(broker, wire, number)
             resident_bytes.append(memory_bytes(broker, "RssAnon"))
