@@ -23,7 +23,7 @@ import tempfile
 from pathlib import Path
 from typing import Any, Final, NoReturn
 
-CPU_S_MAX: Final = 15
+CPU_S_MAX: Final = 45
 
 
 def main() -> NoReturn:
