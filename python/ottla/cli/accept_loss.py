@@ -7,10 +7,10 @@ from typing import TYPE_CHECKING, Annotated, Final
 import typer
 
 from ottla._common.topics import ELECTION_ACCEPT_LOSS
-from ottla.cli.clients import open_admin
+from ottla.cli.clients import run_admin
 from ottla.cli.completion import complete_topics
 from ottla.cli.options import BOOTSTRAP_DEFAULT, AsJson, Bootstrap
-from ottla.cli.output import print_done, print_notice, run
+from ottla.cli.output import print_done, print_notice
 from ottla.errors import ErrorCode, KafkaError
 
 if TYPE_CHECKING:
@@ -38,13 +38,12 @@ def accept_loss(
         typer.confirm(f"Permanently give up the records of {name}-{partition} that no live broker has?", abort=True)
     at = TopicPartition(name, partition)
 
-    async def main() -> tuple[int | None, int]:
-        async with open_admin(bootstrap_server, topics=[name]) as admin:
-            await _elect(admin, name, partition)
-            end_offset = (await admin.offsets.list_offsets({at: LATEST}))[at].offset
-            return admin.network.view.leader(at), end_offset
+    async def main(admin: Admin) -> tuple[int | None, int]:
+        await _elect(admin, name, partition)
+        end_offset = (await admin.offsets.list_offsets({at: LATEST}))[at].offset
+        return admin.network.view.leader(at), end_offset
 
-    leader, end_offset = run(main)
+    leader, end_offset = run_admin(bootstrap_server, main, topics=[name])
     text = f"{name}-{partition} is led by broker {leader}, and continues at offset {end_offset}."
     print_done(text, as_json=as_json, topic=name, partition=partition, leader=leader, end_offset=end_offset)
     print_notice("groups that have committed a higher offset would skip new records: see `ottla groups reset-offsets`")

@@ -18,9 +18,9 @@ from ottla._auth.acl import (
     describe_acl,
 )
 from ottla._auth.principals import USER
-from ottla.cli.clients import open_admin
+from ottla.cli.clients import run_admin
 from ottla.cli.options import BOOTSTRAP_DEFAULT, AsJson, Bootstrap
-from ottla.cli.output import print_done, print_rows, run
+from ottla.cli.output import print_done, print_rows
 
 app = typer.Typer(add_completion=False, no_args_is_help=True, help="List, add and remove ACLs.")
 
@@ -78,11 +78,11 @@ def list_acls(
     kind, _, name = (None, None, None) if resource is None else resource_of(resource)
     pattern = None if resource is None else PatternType.MATCH
 
-    async def main() -> list[Acl]:
-        async with open_admin(bootstrap_server) as admin:
-            return await admin.access.acls(resource=kind, name=name, pattern=pattern, principal=principal)
-
-    rows = [_row(acl) for acl in run(main)]
+    acls = run_admin(
+        bootstrap_server,
+        lambda admin: admin.access.acls(resource=kind, name=name, pattern=pattern, principal=principal),
+    )
+    rows = list(map(_row, acls))
     rows.sort(key=lambda row: [str(value) for value in row.values()])
     columns = ["user", "permission", "operation", "resource", "host"]
     print_rows(rows, columns, as_json=as_json, empty="There are no ACLs.")
@@ -124,11 +124,7 @@ def add(
         permission=Permission.DENY if deny else Permission.ALLOW,
     )
 
-    async def main() -> None:
-        async with open_admin(bootstrap_server) as admin:
-            await admin.access.create_acls([acl])
-
-    run(main)
+    run_admin(bootstrap_server, lambda admin: admin.access.create_acls([acl]))
     print_done(f"An ACL {describe_acl(acl)}.", as_json=as_json, **_row(acl))
 
 
@@ -153,11 +149,7 @@ def remove(
         operation=operation_of(operation),
     )
 
-    async def main() -> int:
-        async with open_admin(bootstrap_server) as admin:
-            return await admin.access.delete_acls([meant])
-
-    count = run(main)
+    count = run_admin(bootstrap_server, lambda admin: admin.access.delete_acls([meant]))
     if not count:
         raise typer.BadParameter("there is no such ACL; `ottla acl list` shows them")
     print_done(f"Removed {count} ACL{'s' if count > 1 else ''}.", as_json=as_json, removed=count)

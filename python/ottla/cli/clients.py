@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import AsyncIterator, Collection, Iterable
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterable
 from contextlib import asynccontextmanager, suppress
+from typing import TypeVar
 
 import anyio
 
-from ottla.cli.output import print_notice
+from ottla.cli.output import print_notice, run
 from ottla.client import Admin, ConnectionLost
 from ottla.client._admin.coordinators import coordinator_leaders
 from ottla.client._network.network import parse_servers
@@ -27,6 +28,8 @@ EXPLAIN_AFTER_S = 3.0
 CREATION_TIMEOUT_MS = 10_000
 AUTO_CREATE_KEY = "auto.create.topics.enable"
 LOCAL_HOSTS = ("localhost", "127.0.0.1", "::1")
+
+T = TypeVar("T")
 
 
 @asynccontextmanager
@@ -53,6 +56,18 @@ async def open_admin(servers: str, *, topics: Collection[str] = (), group: str |
                 known = [found.group_id for found in await admin.groups.list_groups()]
                 raise KafkaError(error.code, f"{error}{_near(group, known)}") from error
             raise
+
+
+def run_admin(
+    servers: str, call: Callable[[Admin], Awaitable[T]], *, topics: Collection[str] = (), group: str | None = None
+) -> T:
+    """Run a command's requests with the client of `open_admin`, and return their result."""
+
+    async def main() -> T:
+        async with open_admin(servers, topics=topics, group=group) as admin:
+            return await call(admin)
+
+    return run(main)
 
 
 async def warn_if_incomplete(admin: Admin, topic: str) -> None:

@@ -9,10 +9,11 @@ from typing import Annotated, Any
 import typer
 
 from ottla.cli import maintenance
-from ottla.cli.clients import open_admin
+from ottla.cli.clients import open_admin, run_admin
 from ottla.cli.options import BOOTSTRAP_DEFAULT, AsJson, Bootstrap, key_values
 from ottla.cli.output import print_cause, print_done, print_json, print_notice, print_rows, run
 from ottla.cli.reassignment.commands import decommission, rebalance
+from ottla.client import Admin
 from ottla.errors import ErrorCode, KafkaError
 
 app = typer.Typer(
@@ -88,23 +89,22 @@ def log_dirs(bootstrap_server: Bootstrap = BOOTSTRAP_DEFAULT, as_json: AsJson = 
     Example: ottla cluster log-dirs
     """
 
-    async def main() -> list[dict[str, Any]]:
-        async with open_admin(bootstrap_server) as admin:
-            return [
-                {
-                    "broker": d.broker_id,
-                    "path": d.path,
-                    "error": d.error.name,
-                    "partitions": d.partitions_count,
-                    "partitions_bytes": d.partitions_bytes,
-                    "total_bytes": d.total_bytes,
-                    "usable_bytes": d.usable_bytes,
-                }
-                for d in await admin.describe_log_dirs()
-            ]
+    async def main(admin: Admin) -> list[dict[str, Any]]:
+        return [
+            {
+                "broker": d.broker_id,
+                "path": d.path,
+                "error": d.error.name,
+                "partitions": d.partitions_count,
+                "partitions_bytes": d.partitions_bytes,
+                "total_bytes": d.total_bytes,
+                "usable_bytes": d.usable_bytes,
+            }
+            for d in await admin.describe_log_dirs()
+        ]
 
     columns = ["broker", "path", "error", "partitions", "partitions_bytes", "total_bytes", "usable_bytes"]
-    print_rows(run(main), columns, as_json=as_json, empty="There are no log directories.")
+    print_rows(run_admin(bootstrap_server, main), columns, as_json=as_json, empty="There are no log directories.")
 
 
 NodeId = Annotated[int, typer.Argument(help="The node's id.")]
@@ -162,16 +162,13 @@ def add_controller(node_id: NodeId, bootstrap_server: Bootstrap = BOOTSTRAP_DEFA
     Example: ottla cluster add-controller 4
     """
 
-    async def main() -> None:
-        async with open_admin(bootstrap_server) as admin:
-            found = await admin.cluster.describe_quorum()
-            if node_id not in found.listeners:
-                raise KafkaError(
-                    ErrorCode.INVALID_REQUEST, f"node {node_id} does not run as a controller of this cluster"
-                )
-            await admin.cluster.add_voter(node_id, found.directory_id(node_id), found.listeners[node_id])
+    async def main(admin: Admin) -> None:
+        found = await admin.cluster.describe_quorum()
+        if node_id not in found.listeners:
+            raise KafkaError(ErrorCode.INVALID_REQUEST, f"node {node_id} does not run as a controller of this cluster")
+        await admin.cluster.add_voter(node_id, found.directory_id(node_id), found.listeners[node_id])
 
-    run(main)
+    run_admin(bootstrap_server, main)
     print_done(f"Node {node_id} is a voter.", as_json=as_json, node_id=node_id)
 
 
@@ -184,14 +181,13 @@ def remove_controller(
     Example: ottla cluster remove-controller 4
     """
 
-    async def main() -> None:
-        async with open_admin(bootstrap_server) as admin:
-            found = await admin.cluster.describe_quorum()
-            if node_id not in {voter.node_id for voter in found.voters}:
-                raise KafkaError(ErrorCode.VOTER_NOT_FOUND, f"node {node_id} is not a voter")
-            await admin.cluster.remove_voter(node_id, found.directory_id(node_id))
+    async def main(admin: Admin) -> None:
+        found = await admin.cluster.describe_quorum()
+        if node_id not in {voter.node_id for voter in found.voters}:
+            raise KafkaError(ErrorCode.VOTER_NOT_FOUND, f"node {node_id} is not a voter")
+        await admin.cluster.remove_voter(node_id, found.directory_id(node_id))
 
-    run(main)
+    run_admin(bootstrap_server, main)
     print_done(f"Node {node_id} is no longer a voter.", as_json=as_json, node_id=node_id)
 
 
@@ -204,19 +200,18 @@ def unregister(node_id: NodeId, bootstrap_server: Bootstrap = BOOTSTRAP_DEFAULT,
     from ottla.console.availability import check_availability
     from ottla.console.formatting import counted
 
-    async def main() -> None:
-        async with open_admin(bootstrap_server) as admin:
-            if node_id in (await check_availability(admin, topics=None, with_quorum=False)).round_trips_ms:
-                text = f"broker {node_id} is running, and would register again at once: stop it first"
-                raise KafkaError(ErrorCode.INVALID_REQUEST, text)
-            topics = admin.network.view.topics.values()
-            left = sum(node_id in partition.replicas for topic in topics for partition in topic.partitions.values())
-            await admin.cluster.unregister_broker(node_id)
-            if left:
-                remedy = f"`ottla cluster decommission {node_id} --execute` rebuilds them on other brokers"
-                print_notice(f"broker {node_id} still has {counted(left, 'replica')}: {remedy}")
+    async def main(admin: Admin) -> None:
+        if node_id in (await check_availability(admin, topics=None, with_quorum=False)).round_trips_ms:
+            text = f"broker {node_id} is running, and would register again at once: stop it first"
+            raise KafkaError(ErrorCode.INVALID_REQUEST, text)
+        topics = admin.network.view.topics.values()
+        left = sum(node_id in partition.replicas for topic in topics for partition in topic.partitions.values())
+        await admin.cluster.unregister_broker(node_id)
+        if left:
+            remedy = f"`ottla cluster decommission {node_id} --execute` rebuilds them on other brokers"
+            print_notice(f"broker {node_id} still has {counted(left, 'replica')}: {remedy}")
 
-    run(main)
+    run_admin(bootstrap_server, main)
     print_done(f"Broker {node_id} is unregistered.", as_json=as_json, node_id=node_id)
 
 

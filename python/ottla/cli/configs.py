@@ -7,10 +7,10 @@ from typing import Annotated, Any
 
 import typer
 
-from ottla.cli.clients import open_admin
+from ottla.cli.clients import run_admin
 from ottla.cli.completion import complete_resources
 from ottla.cli.options import BOOTSTRAP_DEFAULT, AsJson, Bootstrap, key_values
-from ottla.cli.output import print_done, print_notice, print_rows, run
+from ottla.cli.output import print_done, print_notice, print_rows
 from ottla.client import Admin, AlterOperation, ResourceType
 from ottla.errors import ErrorCode, KafkaError
 
@@ -44,23 +44,23 @@ def describe(
     Example: ottla configs describe topic clicks --all --doc
     """
 
-    async def main() -> list[dict[str, Any]]:
-        async with open_admin(bootstrap_server, topics=[name]) as admin:
-            entries = await admin.configs.describe(_kind(kind), name, documentation=documentation)
-            return [
-                {
-                    "name": e.name,
-                    "value": e.value,
-                    "source": e.source.name,
-                    "read_only": e.read_only,
-                    "documentation": e.documentation,
-                }
-                for e in entries
-                if all_keys or not e.is_default
-            ]
+    async def main(admin: Admin) -> list[dict[str, Any]]:
+        entries = await admin.configs.describe(_kind(kind), name, documentation=documentation)
+        return [
+            {
+                "name": e.name,
+                "value": e.value,
+                "source": e.source.name,
+                "read_only": e.read_only,
+                "documentation": e.documentation,
+            }
+            for e in entries
+            if all_keys or not e.is_default
+        ]
 
     columns = ["name", "value", "source"] + (["documentation"] if documentation else [])
-    print_rows(run(main), columns, as_json=as_json, empty="Nothing is configured: all values are defaults (--all).")
+    rows = run_admin(bootstrap_server, main, topics=[name])
+    print_rows(rows, columns, as_json=as_json, empty="Nothing is configured: all values are defaults (--all).")
 
 
 @app.command("set")
@@ -79,12 +79,11 @@ def set_values(
         key: (AlterOperation.SET, value) for key, value in key_values(values).items()
     }
 
-    async def main() -> list[str]:
-        async with open_admin(bootstrap_server, topics=[name]) as admin:
-            await admin.configs.alter(_kind(kind), name, changes)
-            return await _without_effect(admin, _kind(kind), name, changes)
+    async def main(admin: Admin) -> list[str]:
+        await admin.configs.alter(_kind(kind), name, changes)
+        return await _without_effect(admin, _kind(kind), name, changes)
 
-    idle = run(main)
+    idle = run_admin(bootstrap_server, main, topics=[name])
     fields = {"type": kind, "name": name, "set": key_values(values)} | ({"without_effect": idle} if idle else {})
     print_done(f"Set {', '.join(changes)} of {kind} {name}.", as_json=as_json, **fields)
     for key in idle:
@@ -119,13 +118,12 @@ def unset(
     """
     changes: dict[str, tuple[AlterOperation, str | None]] = dict.fromkeys(keys, (AlterOperation.DELETE, None))
 
-    async def main() -> None:
-        async with open_admin(bootstrap_server, topics=[name]) as admin:
-            known = {entry.name for entry in await admin.configs.describe(_kind(kind), name)}
-            for key in keys:
-                if key not in known:  # brokers ignore unknown keys, as Kafka does, which would hide a typo
-                    raise KafkaError(ErrorCode.INVALID_CONFIG, f"{kind} {name!r} has no key named {key}")
-            await admin.configs.alter(_kind(kind), name, changes)
+    async def main(admin: Admin) -> None:
+        known = {entry.name for entry in await admin.configs.describe(_kind(kind), name)}
+        for key in keys:
+            if key not in known:  # brokers ignore unknown keys, as Kafka does, which would hide a typo
+                raise KafkaError(ErrorCode.INVALID_CONFIG, f"{kind} {name!r} has no key named {key}")
+        await admin.configs.alter(_kind(kind), name, changes)
 
-    run(main)
+    run_admin(bootstrap_server, main, topics=[name])
     print_done(f"Unset {', '.join(keys)} of {kind} {name}.", as_json=as_json, type=kind, name=name, unset=keys)

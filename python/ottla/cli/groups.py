@@ -8,10 +8,10 @@ from typing import Annotated, Any
 import typer
 
 from ottla._common.topics import CONSUMER_OFFSETS
-from ottla.cli.clients import open_admin, warn_if_incomplete
+from ottla.cli.clients import run_admin, warn_if_incomplete
 from ottla.cli.completion import complete_groups, complete_topics
 from ottla.cli.options import BOOTSTRAP_DEFAULT, AsJson, Bootstrap
-from ottla.cli.output import print_done, print_json, print_rows, run
+from ottla.cli.output import print_done, print_json, print_rows
 from ottla.client import EARLIEST, LATEST, Admin, OffsetAndMetadata, TopicPartition
 from ottla.client._admin.group_descriptions import CLASSIC, CONSUMER
 from ottla.errors import ErrorCode, KafkaError
@@ -57,15 +57,15 @@ def list_groups(
             if word.lower() not in {name.lower() for name in known}:
                 raise typer.BadParameter(f"{word!r} is not one of {', '.join(known)}")
 
-    async def main() -> list[dict[str, Any]]:
-        async with open_admin(bootstrap_server) as admin:
-            await warn_if_incomplete(admin, CONSUMER_OFFSETS)
-            return [
-                {"group": g.group_id, "type": g.kind, "state": g.state, "protocol_type": g.protocol_type}
-                for g in await admin.groups.list_groups(states=state or (), kinds=kind or ())
-            ]
+    async def main(admin: Admin) -> list[dict[str, Any]]:
+        await warn_if_incomplete(admin, CONSUMER_OFFSETS)
+        return [
+            {"group": g.group_id, "type": g.kind, "state": g.state, "protocol_type": g.protocol_type}
+            for g in await admin.groups.list_groups(states=state or (), kinds=kind or ())
+        ]
 
-    print_rows(run(main), ["group", "type", "state", "protocol_type"], as_json=as_json, empty="There are no groups.")
+    rows = run_admin(bootstrap_server, main)
+    print_rows(rows, ["group", "type", "state", "protocol_type"], as_json=as_json, empty="There are no groups.")
 
 
 @app.command()
@@ -83,47 +83,46 @@ def describe(
     Example: ottla groups describe billing --members
     """
 
-    async def main() -> dict[str, Any]:
-        async with open_admin(bootstrap_server, group=group) as admin:
-            described = await admin.groups.describe(group)
-            return {
-                "group": group,
-                "type": described.kind,
-                "state": described.state,
-                "assignor": described.assignor,
-                "coordinator": described.coordinator_id,
-                "epoch": described.epoch,
-                "assignment_epoch": described.assignment_epoch,
-                "members": [
-                    {
-                        "member": m.member_id,
-                        "instance": m.group_instance_id,
-                        "client": m.client_id,
-                        "host": m.client_host,
-                        "rack": m.rack,
-                        "topics": m.topics,
-                        "topic_regex": m.topic_regex,
-                        "epoch": m.epoch,
-                        "by_classic_protocol": m.by_classic_protocol,
-                        "partitions": [str(p) for p in m.assignment],
-                        "target": None if m.target is None else [str(p) for p in m.target],
-                    }
-                    for m in described.members
-                ],
-                "partitions": [
-                    {
-                        "topic": lag.partition.topic,
-                        "partition": lag.partition.partition,
-                        "committed": lag.committed,
-                        "log_end_offset": lag.log_end_offset,
-                        "lag": lag.lag,
-                        "member": ", ".join(member.member_id for member in lag.members) or None,
-                    }
-                    for lag in await admin.groups.lag(described)
-                ],
-            }
+    async def main(admin: Admin) -> dict[str, Any]:
+        described = await admin.groups.describe(group)
+        return {
+            "group": group,
+            "type": described.kind,
+            "state": described.state,
+            "assignor": described.assignor,
+            "coordinator": described.coordinator_id,
+            "epoch": described.epoch,
+            "assignment_epoch": described.assignment_epoch,
+            "members": [
+                {
+                    "member": m.member_id,
+                    "instance": m.group_instance_id,
+                    "client": m.client_id,
+                    "host": m.client_host,
+                    "rack": m.rack,
+                    "topics": m.topics,
+                    "topic_regex": m.topic_regex,
+                    "epoch": m.epoch,
+                    "by_classic_protocol": m.by_classic_protocol,
+                    "partitions": [str(p) for p in m.assignment],
+                    "target": None if m.target is None else [str(p) for p in m.target],
+                }
+                for m in described.members
+            ],
+            "partitions": [
+                {
+                    "topic": lag.partition.topic,
+                    "partition": lag.partition.partition,
+                    "committed": lag.committed,
+                    "log_end_offset": lag.log_end_offset,
+                    "lag": lag.lag,
+                    "member": ", ".join(member.member_id for member in lag.members) or None,
+                }
+                for lag in await admin.groups.lag(described)
+            ],
+        }
 
-    found = run(main)
+    found = run_admin(bootstrap_server, main, group=group)
     if as_json:
         print_json(found)
         return
@@ -167,47 +166,47 @@ def reset_offsets(
     if sum(ways) != 1:
         raise typer.BadParameter("give one of --to-earliest, --to-latest, --to-offset, --shift-by, --to-datetime")
 
-    async def main() -> list[dict[str, Any]]:
-        async with open_admin(bootstrap_server, topics=_names(topic), group=group) as admin:
-            partitions = await _partitions(admin, topic)
-            committed = await admin.offsets.committed(group, partitions)
-            starts = await admin.offsets.list_offsets(dict.fromkeys(partitions, EARLIEST))
-            ends = await admin.offsets.list_offsets(dict.fromkeys(partitions, LATEST))
-            at: dict[TopicPartition, int] = {}
-            if to_datetime is not None:
-                stamp_ms = round(to_datetime.timestamp() * 1000)
-                listed = await admin.offsets.list_offsets(dict.fromkeys(partitions, stamp_ms))
-                at = {p: found.offset if found.offset >= 0 else ends[p].offset for p, found in listed.items()}
-            target: dict[TopicPartition, int] = {}
-            for p in partitions:
-                if shift_by is not None and p not in committed:
-                    raise KafkaError(ErrorCode.INVALID_REQUEST, f"{group} has no offset of {p} that could be shifted")
-                if to_earliest:
-                    wanted = starts[p].offset
-                elif to_latest:
-                    wanted = ends[p].offset
-                elif to_offset is not None:
-                    wanted = to_offset
-                elif shift_by is not None:
-                    wanted = committed[p].offset + shift_by
-                else:
-                    wanted = at[p]
-                target[p] = min(max(wanted, starts[p].offset), ends[p].offset)
-            if execute:
-                await admin.groups.set_offsets(group, {p: OffsetAndMetadata(o) for p, o in target.items()})
-            return [
-                {
-                    "topic": p.topic,
-                    "partition": p.partition,
-                    "committed": committed[p].offset if p in committed else None,
-                    "new_offset": target[p],
-                    "executed": execute,
-                }
-                for p in partitions
-            ]
+    async def main(admin: Admin) -> list[dict[str, Any]]:
+        partitions = await _partitions(admin, topic)
+        committed = await admin.offsets.committed(group, partitions)
+        starts = await admin.offsets.list_offsets(dict.fromkeys(partitions, EARLIEST))
+        ends = await admin.offsets.list_offsets(dict.fromkeys(partitions, LATEST))
+        at: dict[TopicPartition, int] = {}
+        if to_datetime is not None:
+            stamp_ms = round(to_datetime.timestamp() * 1000)
+            listed = await admin.offsets.list_offsets(dict.fromkeys(partitions, stamp_ms))
+            at = {p: found.offset if found.offset >= 0 else ends[p].offset for p, found in listed.items()}
+        target: dict[TopicPartition, int] = {}
+        for p in partitions:
+            if shift_by is not None and p not in committed:
+                raise KafkaError(ErrorCode.INVALID_REQUEST, f"{group} has no offset of {p} that could be shifted")
+            if to_earliest:
+                wanted = starts[p].offset
+            elif to_latest:
+                wanted = ends[p].offset
+            elif to_offset is not None:
+                wanted = to_offset
+            elif shift_by is not None:
+                wanted = committed[p].offset + shift_by
+            else:
+                wanted = at[p]
+            target[p] = min(max(wanted, starts[p].offset), ends[p].offset)
+        if execute:
+            await admin.groups.set_offsets(group, {p: OffsetAndMetadata(o) for p, o in target.items()})
+        return [
+            {
+                "topic": p.topic,
+                "partition": p.partition,
+                "committed": committed[p].offset if p in committed else None,
+                "new_offset": target[p],
+                "executed": execute,
+            }
+            for p in partitions
+        ]
 
     columns = ["topic", "partition", "committed", "new_offset"]
-    print_rows(run(main), columns, as_json=as_json, empty="There are no such partitions.")
+    rows = run_admin(bootstrap_server, main, topics=_names(topic), group=group)
+    print_rows(rows, columns, as_json=as_json, empty="There are no such partitions.")
     if not execute and not as_json:
         print("Nothing was changed: add --execute to do it.")
 
@@ -248,11 +247,7 @@ def delete(
     if not yes:
         typer.confirm(f"Delete group {group} with its offsets?", abort=True)
 
-    async def main() -> None:
-        async with open_admin(bootstrap_server, group=group) as admin:
-            await admin.groups.delete(group)
-
-    run(main)
+    run_admin(bootstrap_server, lambda admin: admin.groups.delete(group), group=group)
     print_done(f"Deleted {group}.", as_json=as_json, deleted=group)
 
 
@@ -268,11 +263,10 @@ def delete_offsets(
     Example: ottla groups delete-offsets billing -t payments:0
     """
 
-    async def main() -> list[str]:
-        async with open_admin(bootstrap_server, topics=_names(topic), group=group) as admin:
-            partitions = await _partitions(admin, topic)
-            await admin.groups.delete_offsets(group, partitions)
-            return [str(partition) for partition in partitions]
+    async def main(admin: Admin) -> list[str]:
+        partitions = await _partitions(admin, topic)
+        await admin.groups.delete_offsets(group, partitions)
+        return [str(partition) for partition in partitions]
 
-    forgotten = run(main)
+    forgotten = run_admin(bootstrap_server, main, topics=_names(topic), group=group)
     print_done(f"Deleted the offsets of {len(forgotten)} partitions.", as_json=as_json, group=group, deleted=forgotten)

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Final
 import anyio
 import typer
 
-from ottla.cli.clients import open_admin
+from ottla.cli.clients import open_admin, run_admin
 from ottla.cli.options import BOOTSTRAP_DEFAULT, AsJson, Bootstrap, key_values
 from ottla.cli.output import print_done, print_notice, print_rows, run
 from ottla.errors import ErrorCode, KafkaError
@@ -57,29 +57,28 @@ def elect_leaders(
             if not named or (t.name, "") in named or (t.name, str(index)) in named
         }
 
-    async def main() -> list[dict[str, Any]]:
-        async with open_admin(bootstrap_server, topics=[name for name, _ in named]) as admin:
-            await require_controller(admin)
-            before = after = await leaders(admin)
-            for name, index in named:
-                if index and (name, index) not in {(at.topic, str(at.partition)) for at in before}:
-                    raise typer.BadParameter(f"{name} has no partition {index!r}")
-            due = sorted(at for at, (_, is_due) in before.items() if is_due)
-            errors = await elect(admin, due, unclean=unclean)
-            with anyio.move_on_after(PROPAGATION_S):
-                while True:
-                    after = await leaders(admin)
-                    if not any(after[at][1] for at in due if at in after and at not in errors):
-                        break
-                    await anyio.sleep(POLL_S)
-            rows = []
-            for at in due:
-                leader, is_due = after.get(at, (-1, False))
-                error = str(errors[at]) if at in errors else "no replica took over" if is_due else None
-                rows.append({**at._asdict(), "leader_before": before[at][0], "leader": leader, "error": error})
-            return rows
+    async def main(admin: Admin) -> list[dict[str, Any]]:
+        await require_controller(admin)
+        before = after = await leaders(admin)
+        for name, index in named:
+            if index and (name, index) not in {(at.topic, str(at.partition)) for at in before}:
+                raise typer.BadParameter(f"{name} has no partition {index!r}")
+        due = sorted(at for at, (_, is_due) in before.items() if is_due)
+        errors = await elect(admin, due, unclean=unclean)
+        with anyio.move_on_after(PROPAGATION_S):
+            while True:
+                after = await leaders(admin)
+                if not any(after[at][1] for at in due if at in after and at not in errors):
+                    break
+                await anyio.sleep(POLL_S)
+        rows = []
+        for at in due:
+            leader, is_due = after.get(at, (-1, False))
+            error = str(errors[at]) if at in errors else "no replica took over" if is_due else None
+            rows.append({**at._asdict(), "leader_before": before[at][0], "leader": leader, "error": error})
+        return rows
 
-    rows = run(main)
+    rows = run_admin(bootstrap_server, main, topics=[name for name, _ in named])
     has_failed = any(row["error"] for row in rows)
     columns = ["topic", "partition", "leader_before", "leader", *(["error"] if has_failed else [])]
     print_rows(rows, columns, as_json=as_json, empty="No partition needs an election.")
@@ -108,39 +107,32 @@ def features(
     if any(not 0 <= level < 2**15 for level in requested.values()):
         raise typer.BadParameter("the levels of --set must be between 0 and 32767")
 
-    async def main() -> list[dict[str, Any]]:
-        async with open_admin(bootstrap_server) as admin:
-            known = await admin.cluster.features()
-            if unknown := sorted(requested.keys() - known.keys()):
-                raise typer.BadParameter(
-                    f"there is no feature {unknown[0]}: the features are {', '.join(sorted(known))}"
-                )
-            # Raising kraft.version converts a static quorum, which is a separate decision.
-            wanted = {name: f.max_level for name, f in known.items() if upgrade and name != "kraft.version"} | requested
-            changes = {name: level for name, level in wanted.items() if level != known[name].level}
-            lowered = sorted(name for name, level in changes.items() if level < known[name].level)
-            if lowered and not downgrade:
-                raise typer.BadParameter(
-                    f"{lowered[0]} is at level {known[lowered[0]].level}: add --downgrade to lower it"
-                )
-            if changes:
-                await require_controller(admin)
-                await admin.cluster.update_features(
-                    changes, downgrade="safe" if lowered else None, validate_only=dry_run
-                )
-            return [
-                {
-                    "feature": name,
-                    "level": changes.get(name, f.level),
-                    "min_level": f.min_level,
-                    "max_level": f.max_level,
-                }
-                | {"level_before": f.level}
-                for name, f in sorted(known.items())
-            ]
+    async def main(admin: Admin) -> list[dict[str, Any]]:
+        known = await admin.cluster.features()
+        if unknown := sorted(requested.keys() - known.keys()):
+            raise typer.BadParameter(f"there is no feature {unknown[0]}: the features are {', '.join(sorted(known))}")
+        # Raising kraft.version converts a static quorum, which is a separate decision.
+        wanted = {name: f.max_level for name, f in known.items() if upgrade and name != "kraft.version"} | requested
+        changes = {name: level for name, level in wanted.items() if level != known[name].level}
+        lowered = sorted(name for name, level in changes.items() if level < known[name].level)
+        if lowered and not downgrade:
+            raise typer.BadParameter(f"{lowered[0]} is at level {known[lowered[0]].level}: add --downgrade to lower it")
+        if changes:
+            await require_controller(admin)
+            await admin.cluster.update_features(changes, downgrade="safe" if lowered else None, validate_only=dry_run)
+        return [
+            {
+                "feature": name,
+                "level": changes.get(name, f.level),
+                "min_level": f.min_level,
+                "max_level": f.max_level,
+            }
+            | {"level_before": f.level}
+            for name, f in sorted(known.items())
+        ]
 
     columns = ["feature", *(["level_before"] if requested or upgrade else []), "level", "min_level", "max_level"]
-    print_rows(run(main), columns, as_json=as_json, empty="The cluster has no feature levels.")
+    print_rows(run_admin(bootstrap_server, main), columns, as_json=as_json, empty="The cluster has no feature levels.")
     if dry_run:
         print_notice("nothing was changed (--dry-run)")
 

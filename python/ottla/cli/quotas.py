@@ -7,9 +7,9 @@ from typing import Annotated, Any
 import typer
 
 from ottla.broker.security.core.quotas import CLIENT_ID, IP, KEYS_OF_CLIENTS, KEYS_OF_IPS, USER
-from ottla.cli.clients import open_admin
+from ottla.cli.clients import run_admin
 from ottla.cli.options import BOOTSTRAP_DEFAULT, AsJson, Bootstrap, key_values
-from ottla.cli.output import print_done, print_rows, run
+from ottla.cli.output import print_done, print_rows
 
 app = typer.Typer(add_completion=False, no_args_is_help=True, help="List, set and remove client quotas.")
 DEFAULT = "*"
@@ -37,14 +37,9 @@ def list_quotas(bootstrap_server: Bootstrap = BOOTSTRAP_DEFAULT, as_json: AsJson
 
     Example: ottla quotas list
     """
-
-    async def main() -> dict[tuple[tuple[str, str | None], ...], dict[str, float]]:
-        async with open_admin(bootstrap_server) as admin:
-            return await admin.access.quotas()
-
     rows: list[dict[str, Any]] = [
         {"of": _words(dict(entity)), "quota": key, "value": value, "entity": dict(entity)}
-        for entity, values in run(main).items()
+        for entity, values in run_admin(bootstrap_server, lambda admin: admin.access.quotas()).items()
         for key, value in sorted(values.items())
     ]
     rows.sort(key=lambda row: (row["of"], row["quota"]))
@@ -74,11 +69,7 @@ def set_quotas(
         except ValueError:
             raise typer.BadParameter(f"{text!r} is not a number") from None
 
-    async def main() -> None:
-        async with open_admin(bootstrap_server) as admin:
-            await admin.access.set_quotas(entity, wanted)
-
-    run(main)
+    run_admin(bootstrap_server, lambda admin: admin.access.set_quotas(entity, wanted))
     print_done(f"Set {', '.join(wanted)} of {_words(entity)}.", as_json=as_json, entity=entity, set=wanted)
 
 
@@ -97,9 +88,5 @@ def unset(
     """
     entity = _entity(user, client_id, ip)
 
-    async def main() -> None:
-        async with open_admin(bootstrap_server) as admin:
-            await admin.access.set_quotas(entity, dict.fromkeys(keys))
-
-    run(main)
+    run_admin(bootstrap_server, lambda admin: admin.access.set_quotas(entity, dict.fromkeys(keys)))
     print_done(f"Removed {', '.join(keys)} of {_words(entity)}.", as_json=as_json, entity=entity, unset=keys)

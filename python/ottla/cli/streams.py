@@ -15,9 +15,9 @@ import typer
 
 from ottla._common.platform import usable_processors
 from ottla._common.topic_partition import TopicPartition
-from ottla.cli.clients import open_admin
+from ottla.cli.clients import run_admin
 from ottla.cli.options import BOOTSTRAP_DEFAULT, AsJson, Bootstrap, key_values, with_servers
-from ottla.cli.output import print_done, print_json, run
+from ottla.cli.output import print_done, print_json
 from ottla.client import EARLIEST, LATEST, Admin, OffsetAndMetadata
 from ottla.errors import ErrorCode, KafkaError
 
@@ -181,11 +181,9 @@ def reset(
     if state_dir is not None and (application_id in ("", ".", "..") or "/" in application_id):
         raise typer.BadParameter(f"{application_id!r} is not the name of a directory in --state-dir")
 
-    async def main() -> list[str]:
-        async with open_admin(bootstrap_server) as admin:
-            return await _reset(admin, application_id, input_topic, to_latest=to_latest, dry_run=dry_run)
-
-    done = run(main)
+    done = run_admin(
+        bootstrap_server, lambda admin: _reset(admin, application_id, input_topic, to_latest=to_latest, dry_run=dry_run)
+    )
     if state_dir is not None and (state_dir / application_id).exists():
         done.append(f"state {state_dir / application_id}: deleted")
         if not dry_run:

@@ -7,12 +7,12 @@ from typing import Annotated, Any
 import typer
 
 from ottla.cli.accept_loss import accept_loss
-from ottla.cli.clients import open_admin
+from ottla.cli.clients import open_admin, run_admin
 from ottla.cli.completion import complete_topics
 from ottla.cli.options import BOOTSTRAP_DEFAULT, AsJson, Bootstrap, key_values
 from ottla.cli.output import print_cause, print_done, print_json, print_rows, run
 from ottla.cli.reassignment.commands import set_replicas
-from ottla.client import NewTopic
+from ottla.client import Admin, NewTopic
 
 LIST_OFFSETS_RETRY_MS = 2_000
 """The time to retry a partition whose offsets cannot be listed."""
@@ -32,19 +32,18 @@ def list_topics(
     Example: ottla topics list --internal
     """
 
-    async def main() -> list[dict[str, Any]]:
-        async with open_admin(bootstrap_server) as admin:
-            return [
-                {
-                    "name": t.name,
-                    "partitions": len(t.partitions),
-                    "replication_factor": max((len(p.replicas) for p in t.partitions.values()), default=0),
-                    "topic_id": str(t.topic_id),
-                }
-                for t in await admin.topics.list_topics(internal=internal)
-            ]
+    async def main(admin: Admin) -> list[dict[str, Any]]:
+        return [
+            {
+                "name": t.name,
+                "partitions": len(t.partitions),
+                "replication_factor": max((len(p.replicas) for p in t.partitions.values()), default=0),
+                "topic_id": str(t.topic_id),
+            }
+            for t in await admin.topics.list_topics(internal=internal)
+        ]
 
-    rows = run(main)
+    rows = run_admin(bootstrap_server, main)
     print_rows(rows, ["name", "partitions", "replication_factor"], as_json=as_json, empty="There are no topics.")
 
 
@@ -107,40 +106,37 @@ def describe(name: Name, bootstrap_server: Bootstrap = BOOTSTRAP_DEFAULT, as_jso
     from ottla.client import EARLIEST, LATEST, TopicPartition
     from ottla.console.availability import check_availability
 
-    async def main() -> tuple[bool, list[dict[str, Any]]]:
-        async with open_admin(bootstrap_server, topics=[name]) as admin:
-            state = await check_availability(admin, topics=[name])
-            print_cause(state.no_controller, as_json=as_json)
-            if (topic := admin.network.view.topics.get(name)) is None:
-                raise admin.network.view.error_of(name)
-            lost = {i: p.leader_id for i, p in topic.partitions.items() if p.leader_id in state.unresponsive}
-            led = [TopicPartition(name, i) for i, p in topic.partitions.items() if p.leader_id >= 0 and i not in lost]
-            starts, no_starts = await admin.offsets.list_offsets_with_retries(
-                dict.fromkeys(led, EARLIEST), retry_timeout_ms=LIST_OFFSETS_RETRY_MS
-            )
-            ends, no_ends = await admin.offsets.list_offsets_with_retries(
-                dict.fromkeys(starts, LATEST), retry_timeout_ms=0
-            )
-            errors = {at.partition: error.code.name for at, error in (no_starts | no_ends).items()}
-            errors |= {index: f"offline: leader {leader} is unreachable" for index, leader in lost.items()}
-            errors |= {index: "offline: no leader" for index, p in topic.partitions.items() if p.leader_id < 0}
-            return len(led) == len(topic.partitions) and not state.no_controller, [
-                {
-                    "partition": index,
-                    "leader": p.leader_id,
-                    "leader_epoch": p.leader_epoch,
-                    "replicas": list(p.replicas),
-                    "isr": list(p.isr),
-                    "offline_replicas": list(p.offline_replicas),
-                    "log_start_offset": found.offset if (found := starts.get(TopicPartition(name, index))) else None,
-                    "high_watermark": found.offset if (found := ends.get(TopicPartition(name, index))) else None,
-                    "error": errors.get(index),
-                }
-                for index, p in topic.partitions.items()
-            ]
+    async def main(admin: Admin) -> tuple[bool, list[dict[str, Any]]]:
+        state = await check_availability(admin, topics=[name])
+        print_cause(state.no_controller, as_json=as_json)
+        if (topic := admin.network.view.topics.get(name)) is None:
+            raise admin.network.view.error_of(name)
+        lost = {i: p.leader_id for i, p in topic.partitions.items() if p.leader_id in state.unresponsive}
+        led = [TopicPartition(name, i) for i, p in topic.partitions.items() if p.leader_id >= 0 and i not in lost]
+        starts, no_starts = await admin.offsets.list_offsets_with_retries(
+            dict.fromkeys(led, EARLIEST), retry_timeout_ms=LIST_OFFSETS_RETRY_MS
+        )
+        ends, no_ends = await admin.offsets.list_offsets_with_retries(dict.fromkeys(starts, LATEST), retry_timeout_ms=0)
+        errors = {at.partition: error.code.name for at, error in (no_starts | no_ends).items()}
+        errors |= {index: f"offline: leader {leader} is unreachable" for index, leader in lost.items()}
+        errors |= {index: "offline: no leader" for index, p in topic.partitions.items() if p.leader_id < 0}
+        return len(led) == len(topic.partitions) and not state.no_controller, [
+            {
+                "partition": index,
+                "leader": p.leader_id,
+                "leader_epoch": p.leader_epoch,
+                "replicas": list(p.replicas),
+                "isr": list(p.isr),
+                "offline_replicas": list(p.offline_replicas),
+                "log_start_offset": found.offset if (found := starts.get(TopicPartition(name, index))) else None,
+                "high_watermark": found.offset if (found := ends.get(TopicPartition(name, index))) else None,
+                "error": errors.get(index),
+            }
+            for index, p in topic.partitions.items()
+        ]
 
     columns = ["partition", "leader", "leader_epoch", "replicas", "isr", "log_start_offset", "high_watermark"]
-    is_available, rows = run(main)
+    is_available, rows = run_admin(bootstrap_server, main, topics=[name])
     if any(row["offline_replicas"] for row in rows):
         columns.insert(columns.index("isr") + 1, "offline_replicas")
     if any(row["error"] is not None for row in rows):
@@ -164,12 +160,7 @@ def grow(
 
     Example: ottla topics grow clicks -p 12
     """
-
-    async def main() -> None:
-        async with open_admin(bootstrap_server, topics=[name]) as admin:
-            await admin.topics.set_partition_count(name, partitions)
-
-    run(main)
+    run_admin(bootstrap_server, lambda admin: admin.topics.set_partition_count(name, partitions), topics=[name])
     print_done(f"{name} has {partitions} partitions.", as_json=as_json, name=name, partitions=partitions)
 
 
@@ -187,11 +178,7 @@ def delete(
     if not yes:
         typer.confirm(f"Delete {', '.join(names)} with all records?", abort=True)
 
-    async def main() -> None:
-        async with open_admin(bootstrap_server, topics=names) as admin:
-            await admin.topics.delete(names)
-
-    run(main)
+    run_admin(bootstrap_server, lambda admin: admin.topics.delete(names), topics=names)
     print_done(f"Deleted {', '.join(names)}.", as_json=as_json, deleted=names)
 
 
@@ -215,12 +202,12 @@ def delete_records(
     except ValueError as error:
         raise typer.BadParameter("--before takes partition=offset, both numbers") from error
 
-    async def main() -> list[dict[str, Any]]:
-        async with open_admin(bootstrap_server, topics=[name]) as admin:
-            low = await admin.topics.delete_records(offsets)
-            return [{"partition": p.partition, "log_start_offset": offset} for p, offset in sorted(low.items())]
+    async def main(admin: Admin) -> list[dict[str, Any]]:
+        low = await admin.topics.delete_records(offsets)
+        return [{"partition": p.partition, "log_start_offset": offset} for p, offset in sorted(low.items())]
 
-    print_rows(run(main), ["partition", "log_start_offset"], as_json=as_json, empty="")
+    rows = run_admin(bootstrap_server, main, topics=[name])
+    print_rows(rows, ["partition", "log_start_offset"], as_json=as_json, empty="")
 
 
 app.command("accept-loss")(accept_loss)

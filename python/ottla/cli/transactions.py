@@ -11,10 +11,10 @@ import typer
 
 from ottla._common.topic_partition import TopicPartition
 from ottla._common.topics import TRANSACTION_STATE
-from ottla.cli.clients import open_admin, warn_if_incomplete
+from ottla.cli.clients import run_admin, warn_if_incomplete
 from ottla.cli.completion import complete_topics, complete_transactional_ids
 from ottla.cli.options import BOOTSTRAP_DEFAULT, AsJson, Bootstrap
-from ottla.cli.output import print_json, print_rows, run
+from ottla.cli.output import print_done, print_json, print_rows
 from ottla.client import Admin, ProducerState
 from ottla.errors import ErrorCode, KafkaError
 
@@ -73,18 +73,17 @@ def list_transactions(
     Example: ottla transactions list --state Ongoing --older-than 60
     """
 
-    async def main() -> list[dict[str, Any]]:
-        async with open_admin(bootstrap_server) as admin:
-            await warn_if_incomplete(admin, TRANSACTION_STATE)
-            found = await admin.transactions.list_transactions(
-                states=state or (),
-                pattern=pattern,
-                older_than_ms=-1 if older_than is None else round(older_than * 1000),
-            )
-            return [asdict(t) for t in found]
+    async def main(admin: Admin) -> list[dict[str, Any]]:
+        await warn_if_incomplete(admin, TRANSACTION_STATE)
+        found = await admin.transactions.list_transactions(
+            states=state or (),
+            pattern=pattern,
+            older_than_ms=-1 if older_than is None else round(older_than * 1000),
+        )
+        return [asdict(t) for t in found]
 
     columns = ["transactional_id", "producer_id", "state", "coordinator_id"]
-    print_rows(run(main), columns, as_json=as_json, empty="There are no transactional ids.")
+    print_rows(run_admin(bootstrap_server, main), columns, as_json=as_json, empty="There are no transactional ids.")
 
 
 @app.command()
@@ -94,13 +93,12 @@ def describe(transactional_id: Id, bootstrap_server: Bootstrap = BOOTSTRAP_DEFAU
     Example: ottla transactions describe payments-1
     """
 
-    async def main() -> dict[str, Any]:
-        async with open_admin(bootstrap_server) as admin:
-            found = await admin.transactions.describe(transactional_id)
-            row = asdict(found) | {"partitions": [str(p) for p in found.partitions]}
-            return row | {"begun": _time(row.pop("start_timestamp_ms"))}
+    async def main(admin: Admin) -> dict[str, Any]:
+        found = await admin.transactions.describe(transactional_id)
+        row = asdict(found) | {"partitions": [str(p) for p in found.partitions]}
+        return row | {"begun": _time(row.pop("start_timestamp_ms"))}
 
-    found = run(main)
+    found = run_admin(bootstrap_server, main)
     if as_json:
         print_json(found)
         return
@@ -116,11 +114,11 @@ def producers(partition: At, bootstrap_server: Bootstrap = BOOTSTRAP_DEFAULT, as
     """
     at = _partition(partition)
 
-    async def main() -> list[dict[str, Any]]:
-        async with open_admin(bootstrap_server, topics=[at.topic]) as admin:
-            return [_producer_row(p) for p in await admin.transactions.producers(at)]
+    async def main(admin: Admin) -> list[dict[str, Any]]:
+        return [_producer_row(p) for p in await admin.transactions.producers(at)]
 
-    print_rows(run(main), PRODUCER_COLUMNS, as_json=as_json, empty="There are no producers.")
+    rows = run_admin(bootstrap_server, main, topics=[at.topic])
+    print_rows(rows, PRODUCER_COLUMNS, as_json=as_json, empty="There are no producers.")
 
 
 @app.command("find-hanging")
@@ -140,16 +138,16 @@ def find_hanging(
     Example: ottla transactions find-hanging --topic payments
     """
 
-    async def main() -> list[dict[str, Any]]:
-        async with open_admin(bootstrap_server, topics=topic or ()) as admin:
-            topics = await (admin.topics.describe(topic) if topic else admin.topics.list_topics(internal=True))
-            partitions = [TopicPartition(t.name, p) for t in topics for p in t.partitions]
-            found = await admin.transactions.find_hanging(
-                partitions, now_ms=round(time.time() * 1000), older_than_ms=round(older_than_minutes * 60_000)
-            )
-            return [_producer_row(p) for p in found]
+    async def main(admin: Admin) -> list[dict[str, Any]]:
+        topics = await (admin.topics.describe(topic) if topic else admin.topics.list_topics(internal=True))
+        partitions = [TopicPartition(t.name, p) for t in topics for p in t.partitions]
+        found = await admin.transactions.find_hanging(
+            partitions, now_ms=round(time.time() * 1000), older_than_ms=round(older_than_minutes * 60_000)
+        )
+        return [_producer_row(p) for p in found]
 
-    print_rows(run(main), PRODUCER_COLUMNS, as_json=as_json, empty="No transaction hangs.")
+    rows = run_admin(bootstrap_server, main, topics=topic or ())
+    print_rows(rows, PRODUCER_COLUMNS, as_json=as_json, empty="No transaction hangs.")
 
 
 @app.command()
@@ -165,17 +163,13 @@ def abort(
     """
     at = _partition(partition)
 
-    async def main() -> ProducerState:
-        async with open_admin(bootstrap_server, topics=[at.topic]) as admin:
-            producer = await _open_at(admin, at, start_offset)
-            await admin.transactions.abort(producer)
-            return producer
+    async def main(admin: Admin) -> ProducerState:
+        producer = await _open_at(admin, at, start_offset)
+        await admin.transactions.abort(producer)
+        return producer
 
-    row = _producer_row(run(main))
-    if as_json:
-        print_json(row)
-    else:
-        print(f"Aborted the transaction of producer {row['producer_id']} in {at}.")
+    row = _producer_row(run_admin(bootstrap_server, main, topics=[at.topic]))
+    print_done(f"Aborted the transaction of producer {row['producer_id']} in {at}.", as_json=as_json, **row)
 
 
 async def _open_at(admin: Admin, at: TopicPartition, start_offset: int) -> ProducerState:
@@ -193,13 +187,10 @@ def fence(transactional_id: Id, bootstrap_server: Bootstrap = BOOTSTRAP_DEFAULT,
     Example: ottla transactions fence payments-1
     """
 
-    async def main() -> tuple[int, int]:
-        async with open_admin(bootstrap_server) as admin:
-            await admin.transactions.describe(transactional_id)  # fail on an unknown ID instead of creating it
-            return await admin.transactions.fence(transactional_id)
+    async def main(admin: Admin) -> tuple[int, int]:
+        await admin.transactions.describe(transactional_id)  # fail on an unknown ID instead of creating it
+        return await admin.transactions.fence(transactional_id)
 
-    producer_id, epoch = run(main)
-    if as_json:
-        print_json({"transactional_id": transactional_id, "producer_id": producer_id, "producer_epoch": epoch})
-    else:
-        print(f"{transactional_id}: fenced; producer {producer_id} is at epoch {epoch}.")
+    producer_id, epoch = run_admin(bootstrap_server, main)
+    text = f"{transactional_id}: fenced; producer {producer_id} is at epoch {epoch}."
+    print_done(text, as_json=as_json, transactional_id=transactional_id, producer_id=producer_id, producer_epoch=epoch)

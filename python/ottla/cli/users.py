@@ -8,9 +8,10 @@ from typing import Annotated, Any
 import typer
 
 from ottla._auth.scram import MECHANISMS, SCRAM_SHA_512
-from ottla.cli.clients import open_admin
+from ottla.cli.clients import run_admin
 from ottla.cli.options import BOOTSTRAP_DEFAULT, AsJson, Bootstrap
-from ottla.cli.output import print_done, print_rows, run
+from ottla.cli.output import print_done, print_rows
+from ottla.client import Admin
 from ottla.errors import ErrorCode, KafkaError
 
 app = typer.Typer(add_completion=False, no_args_is_help=True, help="Manage SCRAM users and their passwords.")
@@ -32,14 +33,9 @@ def list_users(bootstrap_server: Bootstrap = BOOTSTRAP_DEFAULT, as_json: AsJson 
 
     Example: ottla users list
     """
-
-    async def main() -> dict[str, dict[str, int]]:
-        async with open_admin(bootstrap_server) as admin:
-            return await admin.access.users()
-
     rows: list[dict[str, Any]] = [
         {"user": user, "mechanism": mechanism, "iterations": iterations}
-        for user, credentials in sorted(run(main).items())
+        for user, credentials in sorted(run_admin(bootstrap_server, lambda admin: admin.access.users()).items())
         for mechanism, iterations in credentials.items()
     ]
     print_rows(rows, ["user", "mechanism", "iterations"], as_json=as_json, empty="There are no users.")
@@ -63,11 +59,7 @@ def set_password(
     if not password:
         raise typer.BadParameter("the password is empty")
 
-    async def main() -> None:
-        async with open_admin(bootstrap_server) as admin:
-            await admin.access.set_password(name, password, mechanism=mechanism)
-
-    run(main)
+    run_admin(bootstrap_server, lambda admin: admin.access.set_password(name, password, mechanism=mechanism))
     print_done(f"{name} logs in by {mechanism}.", as_json=as_json, user=name, mechanism=mechanism)
 
 
@@ -82,13 +74,12 @@ def delete(
     Example: ottla users delete alice
     """
 
-    async def main() -> None:
-        async with open_admin(bootstrap_server) as admin:
-            known = (await admin.access.users()).get(name)
-            if not known:
-                raise KafkaError(ErrorCode.RESOURCE_NOT_FOUND, f"there is no user {name}")
-            for mechanism in known:
-                await admin.access.delete_user(name, mechanism=mechanism)
+    async def main(admin: Admin) -> None:
+        known = (await admin.access.users()).get(name)
+        if not known:
+            raise KafkaError(ErrorCode.RESOURCE_NOT_FOUND, f"there is no user {name}")
+        for mechanism in known:
+            await admin.access.delete_user(name, mechanism=mechanism)
 
-    run(main)
+    run_admin(bootstrap_server, main)
     print_done(f"Deleted user {name}.", as_json=as_json, deleted=name)

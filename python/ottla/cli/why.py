@@ -9,10 +9,11 @@ from typing import TYPE_CHECKING, Annotated, Final
 import anyio
 import typer
 
-from ottla.cli.clients import open_admin
+from ottla.cli.clients import run_admin
 from ottla.cli.completion import complete_groups, complete_topics
 from ottla.cli.options import BOOTSTRAP_DEFAULT, AsJson, Bootstrap
-from ottla.cli.output import print_json, print_notice, run
+from ottla.cli.output import print_json, print_notice
+from ottla.client import Admin
 from ottla.console.formatting import printable
 from ottla.errors import ErrorCode
 
@@ -38,33 +39,32 @@ def _watch(
     from ottla.console.availability import require_controller
     from ottla.console.watch import Watcher
 
-    async def main() -> ClusterSnapshot:
-        async with open_admin(servers, topics=[topic] if topic else [], group=group) as admin:
-            watcher = Watcher(admin, servers, is_thorough=True)
-            if topic is not None:
-                watcher = Watcher(admin, servers, topics=[topic], groups=[], is_thorough=True)
-            elif group is not None:
-                await require_controller(admin, timeout_s=0)
-                lags = await admin.groups.lag(await admin.groups.describe(group))
-                read = {lag.partition.topic for lag in lags}
-                watcher = Watcher(admin, servers, topics=read, groups=[group], is_thorough=True)
+    async def main(admin: Admin) -> ClusterSnapshot:
+        watcher = Watcher(admin, servers, is_thorough=True)
+        if topic is not None:
+            watcher = Watcher(admin, servers, topics=[topic], groups=[], is_thorough=True)
+        elif group is not None:
+            await require_controller(admin, timeout_s=0)
+            lags = await admin.groups.lag(await admin.groups.describe(group))
+            read = {lag.partition.topic for lag in lags}
+            watcher = Watcher(admin, servers, topics=read, groups=[group], is_thorough=True)
+        await watcher.poll()
+        if topic is not None and topic not in watcher.snapshot.topics:
+            raise admin.network.view.error_of(topic)
+        is_late = any(g.lag_ms and g.state != "Empty" for g in watcher.snapshot.groups.values())
+        watched_s = seconds if seconds is not None else LONG_S if is_late else SHORT_S
+        if watched_s > SHORT_S and sys.stderr.isatty():
+            print_notice(f"watching for {watched_s:g} s; --watch 0 is faster, but shows no trends")
+        # A round can take many seconds on a large cluster. The last one is the first that starts at the deadline.
+        deadline_s, is_last = anyio.current_time() + watched_s, False
+        while not (is_last or watcher.snapshot.no_controller):
+            left_s = max(0.0, deadline_s - anyio.current_time())
+            is_last = left_s <= 1
+            await anyio.sleep(min(1, left_s))
             await watcher.poll()
-            if topic is not None and topic not in watcher.snapshot.topics:
-                raise admin.network.view.error_of(topic)
-            is_late = any(g.lag_ms and g.state != "Empty" for g in watcher.snapshot.groups.values())
-            watched_s = seconds if seconds is not None else LONG_S if is_late else SHORT_S
-            if watched_s > SHORT_S and sys.stderr.isatty():
-                print_notice(f"watching for {watched_s:g} s; --watch 0 is faster, but shows no trends")
-            # A round can take many seconds on a large cluster. The last one is the first that starts at the deadline.
-            deadline_s, is_last = anyio.current_time() + watched_s, False
-            while not (is_last or watcher.snapshot.no_controller):
-                left_s = max(0.0, deadline_s - anyio.current_time())
-                is_last = left_s <= 1
-                await anyio.sleep(min(1, left_s))
-                await watcher.poll()
-            return watcher.snapshot
+        return watcher.snapshot
 
-    snapshot = run(main)
+    snapshot = run_admin(servers, main, topics=[topic] if topic else [], group=group)
     for part, error in () if snapshot.no_controller else snapshot.gaps.items():
         print(f"ottla: could not read {part}: {error}", file=sys.stderr)
     if group is not None and group not in snapshot.groups:

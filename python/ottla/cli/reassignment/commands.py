@@ -11,10 +11,10 @@ from typing import TYPE_CHECKING, Annotated, Any, Final
 
 import typer
 
-from ottla.cli.clients import open_admin
+from ottla.cli.clients import run_admin
 from ottla.cli.completion import complete_topics
 from ottla.cli.options import BOOTSTRAP_DEFAULT, AsJson, Bootstrap
-from ottla.cli.output import print_done, print_json, print_notice, run
+from ottla.cli.output import print_done, print_json, print_notice
 
 if TYPE_CHECKING:
     from ottla._common.balancing import Move
@@ -59,14 +59,13 @@ def _run(
 ) -> dict[str, Any]:
     from ottla.console.availability import require_controller
 
-    async def main() -> dict[str, Any]:
-        async with open_admin(servers, topics=topics) as admin:
-            await require_controller(admin)
-            await admin.topics.describe(topics)
-            return await work(admin)
+    async def main(admin: Admin) -> dict[str, Any]:
+        await require_controller(admin)
+        await admin.topics.describe(topics)
+        return await work(admin)
 
     try:
-        result = run(main)
+        result = run_admin(servers, main, topics=topics)
     except KeyboardInterrupt:
         if options.execute:
             print_notice("interrupted; the moves in flight continue. The same command resumes, and --cancel stops them")
@@ -83,14 +82,13 @@ def _cancel(servers: str, selects: Selector, *, as_json: bool, uncordons: Collec
     from ottla.console.availability import require_controller
     from ottla.console.formatting import counted
 
-    async def main() -> list[str]:
-        async with open_admin(servers) as admin:
-            await require_controller(admin)
-            for broker in uncordons:
-                await runs.set_cordon(admin, broker, None)
-            return [str(partition) for partition in await runs.cancel(admin, selects)]
+    async def main(admin: Admin) -> list[str]:
+        await require_controller(admin)
+        for broker in uncordons:
+            await runs.set_cordon(admin, broker, None)
+        return [str(partition) for partition in await runs.cancel(admin, selects)]
 
-    cancelled = run(main)
+    cancelled = run_admin(servers, main)
     print_done(f"Cancelled {counted(len(cancelled), 'move')}.", as_json=as_json, cancelled=cancelled)
 
 
