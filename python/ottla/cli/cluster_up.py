@@ -32,6 +32,7 @@ from ottla.testing.broker import BrokerFailed
 from ottla.testing.cluster import LocalCluster
 
 HELP: Final = "kill N, start N, stop N, pause N, resume N, quit"
+_DONE: Final = {"kill": "killed", "start": "started", "stop": "stopped", "pause": "paused", "resume": "resumed"}
 POLL_INTERVAL_S: Final = 0.5
 """The interval between polls of the cluster."""
 POLL_TIMEOUT_S: Final = 2.0
@@ -54,44 +55,21 @@ class Prompt:
             self._quit()
             return
         node = self._cluster.nodes.get(int(name)) if name.strip().isdecimal() else None
-        acts: dict[str, tuple[Callable[[], object], bool, str]] = (
-            {}
-            if node is None
-            else {
-                "kill": (node.kill, True, "killed"),
-                "stop": (node.terminate, True, "stopped"),
-                "pause": (partial(_signal, node.pid, signal.SIGSTOP), True, "paused")
-                if node.is_running
-                else _nothing(),
-                "resume": (partial(_signal, node.pid, signal.SIGCONT), True, "resumed")
-                if node.is_running
-                else _nothing(),
-                "start": (node.start, False, "started"),
-            }
-        )
-        if verb not in acts:
+        if node is None or verb not in _DONE:
             self.message = HELP if not verb else f"{line.strip()}? {HELP}"
             return
-        act, needs_running, done = acts[verb]
-        assert node is not None
-        if node.is_running is not needs_running:
+        if node.is_running == (verb == "start"):
             self.message = f"node {name} {'is already running' if node.is_running else 'is not running'}"
             return
         self.message = f"{verb} {name} ..."
+        acts = {"kill": node.kill, "stop": node.terminate, "start": node.start}
+        act = acts.get(verb) or partial(os.kill, node.pid, signal.SIGSTOP if verb == "pause" else signal.SIGCONT)
         try:
             await trio.to_thread.run_sync(act)
         except BrokerFailed as error:
             self.message = str(error)
         else:
-            self.message = f"{done} {name}"
-
-
-def _nothing() -> tuple[Callable[[], object], bool, str]:
-    return (lambda: None), True, ""
-
-
-def _signal(pid: int, number: signal.Signals) -> None:
-    os.kill(pid, number)
+            self.message = f"{_DONE[verb]} {name}"
 
 
 def run(*, brokers: int, port: int, data_dir: Path, secure: bool, settings: Mapping[str, str]) -> None:

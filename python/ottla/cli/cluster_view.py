@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
@@ -51,14 +50,11 @@ async def fetch_state(admin: Admin) -> ClusterState:
         for index, partition in topic.partitions.items():
             leaders[topic.name, index] = partition.leader_id
             state.leaderless += partition.leader_id < 0
-            for replica in partition.replicas:
-                row = state.brokers.setdefault(replica, BrokerRow()) if replica in state.brokers else None
-                if row is not None:
-                    row.replicas += 1
-                    row.in_sync += replica in partition.isr
-    for broker_id, count in Counter(leaders.values()).items():
-        if broker_id in state.brokers:
-            state.brokers[broker_id].leads = count
+            if partition.leader_id in state.brokers:
+                state.brokers[partition.leader_id].leads += 1
+            for replica in state.brokers.keys() & partition.replicas:
+                state.brokers[replica].replicas += 1
+                state.brokers[replica].in_sync += replica in partition.isr
     state.controller_id = await _controller(admin)
     sizes = {broker_id: await _sizes(admin, broker_id) for broker_id in state.brokers}
     for broker_id, row in state.brokers.items():
