@@ -78,10 +78,13 @@ def configured(
         UnknownPlugin: The class cannot be loaded.
         InvalidConfig: A setting is invalid.
     """
-    made = find(name, kind).load()
+    made = (plugin := find(name, kind)).load()
     if defaults and not name.startswith(("io.debezium.", "io.confluent.")):
         texts = {**defaults, **texts}
-    return made(read_config(made.config_type, texts), **options)
+    instance = made(read_config(made.config_type, texts), **options)
+    if plugin.name.endswith("$Key"):
+        instance.is_key = True
+    return instance
 
 
 def below(prefix: str, config: Mapping[str, str]) -> dict[str, str]:

@@ -99,50 +99,39 @@ def _converters() -> Iterator[Plugin]:
 
 
 _TRANSFORMS: Final = {
-    "Cast": "cast",
-    "ExtractField": "fields",
-    "Flatten": "flatten",
-    "HeaderFrom": "headers",
-    "HoistField": "fields",
-    "InsertField": "insert_field",
-    "MaskField": "mask_field",
-    "ReplaceField": "replace_field",
-    "SetSchemaMetadata": "fields",
-    "TimestampConverter": "timestamps",
+    KAFKA + "transforms.Cast$": "cast",
+    KAFKA + "transforms.DropHeaders": "headers",
+    KAFKA + "transforms.ExtractField$": "fields",
+    KAFKA + "transforms.Filter": "routing",
+    KAFKA + "transforms.Flatten$": "flatten",
+    KAFKA + "transforms.HeaderFrom$": "headers",
+    KAFKA + "transforms.HoistField$": "fields",
+    KAFKA + "transforms.InsertField$": "insert_field",
+    KAFKA + "transforms.InsertHeader": "headers",
+    KAFKA + "transforms.MaskField$": "mask_field",
+    KAFKA + "transforms.RegexRouter": "routing",
+    KAFKA + "transforms.ReplaceField$": "replace_field",
+    KAFKA + "transforms.SetSchemaMetadata$": "fields",
+    KAFKA + "transforms.TimestampConverter$": "timestamps",
+    KAFKA + "transforms.TimestampRouter": "routing",
+    KAFKA + "transforms.ValueToKey": "fields",
+    "io.debezium.connector.mongodb.transforms.ExtractNewDocumentState": "documents",
+    "io.debezium.transforms.ByLogicalTableRouter": "logical_tables",
+    "io.debezium.transforms.ExtractNewRecordState": "debezium",
+    "io.debezium.transforms.outbox.EventRouter": "outbox",
+    "ottla.PythonTransform": "own",
+    "ottla.SqlTransform": "own",
 }
-"""The modules of the transforms that have `$Key` and `$Value` variants."""
-_WHOLE_TRANSFORMS: Final = {
-    "DropHeaders": "headers",
-    "Filter": "routing",
-    "InsertHeader": "headers",
-    "RegexRouter": "routing",
-    "TimestampRouter": "routing",
-    "ValueToKey": "fields",
-}
-_PREDICATES: Final = ("HasHeaderKey", "RecordIsTombstone", "TopicNameMatches")
+"""The module of each transform. A name that ends with `$` has the variants `$Key` and `$Value`."""
 
 
 def _transforms() -> Iterator[Plugin]:
     for name, module in _TRANSFORMS.items():
-        for part in ("Key", "Value"):
-            place = f"ottla.connect.transform.{module}:{name}{part}"
-            yield Plugin("transformation", f"{KAFKA}transforms.{name}${part}", place)
-    for name, module in _WHOLE_TRANSFORMS.items():
-        yield Plugin("transformation", f"{KAFKA}transforms.{name}", f"ottla.connect.transform.{module}:{name}")
-    place = "ottla.connect.transform.debezium:ExtractNewRecordState"
-    yield Plugin("transformation", "io.debezium.transforms.ExtractNewRecordState", place)
-    place = "ottla.connect.transform.documents:ExtractNewDocumentState"
-    yield Plugin("transformation", "io.debezium.connector.mongodb.transforms.ExtractNewDocumentState", place)
-    yield Plugin(
-        "transformation", "io.debezium.transforms.outbox.EventRouter", "ottla.connect.transform.outbox:EventRouter"
-    )
-    place = "ottla.connect.transform.logical_tables:ByLogicalTableRouter"
-    yield Plugin("transformation", "io.debezium.transforms.ByLogicalTableRouter", place)
-    for name in ("PythonTransform", "SqlTransform"):
-        yield Plugin("transformation", f"ottla.{name}", f"ottla.connect.transform.own:{name}")
-    for name in _PREDICATES:
-        place = f"ottla.connect.transform.predicates:{name}"
-        yield Plugin("predicate", f"{KAFKA}transforms.predicates.{name}", place)
+        place = f"ottla.connect.transform.{module}:{name.rpartition('.')[2].removesuffix('$')}"
+        for variant in ("Key", "Value") if name.endswith("$") else ("",):
+            yield Plugin("transformation", name + variant, place)
+    for name in ("HasHeaderKey", "RecordIsTombstone", "TopicNameMatches"):
+        yield Plugin("predicate", f"{KAFKA}transforms.predicates.{name}", f"ottla.connect.transform.predicates:{name}")
 
 
 _CONNECTORS: Final[Sequence[tuple[Kind, str, str, tuple[str, ...]]]] = (

@@ -42,7 +42,8 @@ class Predicate(Generic[C]):
 class PartTransform(Transform[C]):
     """A transform that applies `change` to either the key or the value."""
 
-    is_key: ClassVar[bool]
+    is_key = False
+    """The pipeline sets it if the configuration names the class with `$Key`, and not with `$Value`."""
 
     def apply(self, record: R) -> R | None:
         schema, value = (record.key_schema, record.key) if self.is_key else (record.value_schema, record.value)

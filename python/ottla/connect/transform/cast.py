@@ -140,7 +140,9 @@ def cast(value: Any, target: str) -> Any:
     return _to_float(value) if target == "float64" else _to_int(value, _BITS[target])
 
 
-class _Cast(PartTransform[CastConfig]):
+class Cast(PartTransform[CastConfig]):
+    """Casts the key or value or some of its fields."""
+
     config_type = CastConfig
 
     def __init__(self, config: CastConfig) -> None:
@@ -188,15 +190,3 @@ class _Cast(PartTransform[CastConfig]):
                     fields[name] = struct.unpack(">f", struct.pack(">f", fields[name]))[0]
                 fields[name] = cast(fields[name], kind)
         return made, fields
-
-
-class CastKey(_Cast):
-    """Casts the key or some of its fields."""
-
-    is_key = True
-
-
-class CastValue(_Cast):
-    """Casts the value or some of its fields."""
-
-    is_key = False

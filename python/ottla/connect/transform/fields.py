@@ -53,7 +53,9 @@ class ExtractFieldConfig:
     ] = "V1"
 
 
-class _ExtractField(PartTransform[ExtractFieldConfig]):
+class ExtractField(PartTransform[ExtractFieldConfig]):
+    """Replaces the key or value with one of its fields."""
+
     config_type = ExtractFieldConfig
 
     def __init__(self, config: ExtractFieldConfig) -> None:
@@ -76,24 +78,14 @@ class _ExtractField(PartTransform[ExtractFieldConfig]):
         return schema, value
 
 
-class ExtractFieldKey(_ExtractField):
-    """Replaces the key with one of its fields."""
-
-    is_key = True
-
-
-class ExtractFieldValue(_ExtractField):
-    """Replaces the value with one of its fields."""
-
-    is_key = False
-
-
 @dataclass(frozen=True, kw_only=True)
 class HoistFieldConfig:
     field: Annotated[str, Setting("The name of the field that wraps the key or value.", importance="MEDIUM")]
 
 
-class _HoistField(PartTransform[HoistFieldConfig]):
+class HoistField(PartTransform[HoistFieldConfig]):
+    """Wraps the key or value in a struct with one field."""
+
     config_type = HoistFieldConfig
 
     def __init__(self, config: HoistFieldConfig) -> None:
@@ -102,18 +94,6 @@ class _HoistField(PartTransform[HoistFieldConfig]):
 
     def change(self, schema: Schema | None, value: Any, record: ConnectRecord) -> tuple[Schema | None, Any]:
         return (None if schema is None else self._schemas(schema)), {self.config.field: value}
-
-
-class HoistFieldKey(_HoistField):
-    """Wraps the key in a struct with one field."""
-
-    is_key = True
-
-
-class HoistFieldValue(_HoistField):
-    """Wraps the value in a struct with one field."""
-
-    is_key = False
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -155,7 +135,9 @@ class SetSchemaMetadataConfig(KeepNulls):
     ] = None
 
 
-class _SetSchemaMetadata(PartTransform[SetSchemaMetadataConfig]):
+class SetSchemaMetadata(PartTransform[SetSchemaMetadataConfig]):
+    """Sets the name and version of the key or value schema."""
+
     config_type = SetSchemaMetadataConfig
 
     def __init__(self, config: SetSchemaMetadataConfig) -> None:
@@ -176,15 +158,3 @@ class _SetSchemaMetadata(PartTransform[SetSchemaMetadataConfig]):
         if schema.type is SchemaType.STRUCT and value is not None:
             value = copied(schema, value, replace_null=self.config.replace_null_with_default)
         return self._schemas(schema), value
-
-
-class SetSchemaMetadataKey(_SetSchemaMetadata):
-    """Sets the name and version of the key schema."""
-
-    is_key = True
-
-
-class SetSchemaMetadataValue(_SetSchemaMetadata):
-    """Sets the name and version of the value schema."""
-
-    is_key = False

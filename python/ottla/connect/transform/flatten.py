@@ -17,7 +17,9 @@ class FlattenConfig(KeepNulls):
     delimiter: Annotated[str, Setting("The separator between nested field names.", importance="MEDIUM")] = "."
 
 
-class _Flatten(PartTransform[FlattenConfig]):
+class Flatten(PartTransform[FlattenConfig]):
+    """Flattens the key or value."""
+
     config_type = FlattenConfig
 
     def __init__(self, config: FlattenConfig) -> None:
@@ -66,15 +68,3 @@ class _Flatten(PartTransform[FlattenConfig]):
         return made, {
             field.name: part for field, part in zip(made.fields, self._leaves(schema, value, []), strict=True)
         }
-
-
-class FlattenKey(_Flatten):
-    """Flattens the key."""
-
-    is_key = True
-
-
-class FlattenValue(_Flatten):
-    """Flattens the value."""
-
-    is_key = False

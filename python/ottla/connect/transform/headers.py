@@ -61,7 +61,9 @@ class HeaderFromConfig(KeepNulls):
             raise ConfigError("headers", "fields and headers must have the same number of entries")
 
 
-class _HeaderFrom(PartTransform[HeaderFromConfig]):
+class HeaderFrom(PartTransform[HeaderFromConfig]):
+    """Copies or moves fields of the key or value to headers."""
+
     config_type = HeaderFromConfig
 
     def __init__(self, config: HeaderFromConfig) -> None:
@@ -97,15 +99,3 @@ class _HeaderFrom(PartTransform[HeaderFromConfig]):
             found = copied(schema, found, replace_null=self.config.replace_null_with_default)
         left = {name: part for name, part in found.items() if name not in self.config.fields}
         return (None if schema is None else self._schemas(schema)), left
-
-
-class HeaderFromKey(_HeaderFrom):
-    """Copies or moves fields of the key to headers."""
-
-    is_key = True
-
-
-class HeaderFromValue(_HeaderFrom):
-    """Copies or moves fields of the value to headers."""
-
-    is_key = False

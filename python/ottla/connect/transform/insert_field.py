@@ -33,7 +33,9 @@ class InsertFieldConfig(KeepNulls):
             raise ConfigError("static.value", "static.field needs static.value")
 
 
-class _InsertField(PartTransform[InsertFieldConfig]):
+class InsertField(PartTransform[InsertFieldConfig]):
+    """Adds fields to the key or value."""
+
     config_type = InsertFieldConfig
 
     def __init__(self, config: InsertFieldConfig) -> None:
@@ -80,15 +82,3 @@ class _InsertField(PartTransform[InsertFieldConfig]):
         need_struct(schema, value, "InsertField")
         found = copied(schema, value, replace_null=self.config.replace_null_with_default)
         return self._schemas(schema), {**found, **dict(self._values(record))}
-
-
-class InsertFieldKey(_InsertField):
-    """Adds fields to the key."""
-
-    is_key = True
-
-
-class InsertFieldValue(_InsertField):
-    """Adds fields to the value."""
-
-    is_key = False

@@ -41,7 +41,9 @@ class MaskFieldConfig(KeepNulls):
     ] = None
 
 
-class _MaskField(PartTransform[MaskFieldConfig]):
+class MaskField(PartTransform[MaskFieldConfig]):
+    """Masks fields of the key or value."""
+
     config_type = MaskFieldConfig
 
     def _masked(self, value: Any) -> Any:
@@ -76,15 +78,3 @@ class _MaskField(PartTransform[MaskFieldConfig]):
                     raise DataError(f"MaskField: {name!r} is a struct, which cannot be masked")
                 found[name] = self._masked(found[name])
         return schema, found
-
-
-class MaskFieldKey(_MaskField):
-    """Masks fields of the key."""
-
-    is_key = True
-
-
-class MaskFieldValue(_MaskField):
-    """Masks fields of the value."""
-
-    is_key = False

@@ -21,7 +21,9 @@ class ReplaceFieldConfig(KeepNulls):
     renames: Annotated[tuple[str, ...], Setting("The fields to rename, as `old:new,...`.", check=_check_renames)] = ()
 
 
-class _ReplaceField(PartTransform[ReplaceFieldConfig]):
+class ReplaceField(PartTransform[ReplaceFieldConfig]):
+    """Drops or renames fields of the key or value."""
+
     config_type = ReplaceFieldConfig
 
     def __init__(self, config: ReplaceFieldConfig) -> None:
@@ -51,15 +53,3 @@ class _ReplaceField(PartTransform[ReplaceFieldConfig]):
             schema, need_struct(schema, value, "ReplaceField"), replace_null=self.config.replace_null_with_default
         )
         return self._schemas(schema), {new: found[old] for new, old in self._moves(schema)}
-
-
-class ReplaceFieldKey(_ReplaceField):
-    """Drops or renames fields of the key."""
-
-    is_key = True
-
-
-class ReplaceFieldValue(_ReplaceField):
-    """Drops or renames fields of the value."""
-
-    is_key = False

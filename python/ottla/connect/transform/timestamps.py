@@ -58,7 +58,9 @@ class TimestampConverterConfig(KeepNulls):
             raise ConfigError("format", f"format: {error}") from None
 
 
-class _TimestampConverter(PartTransform[TimestampConverterConfig]):
+class TimestampConverter(PartTransform[TimestampConverterConfig]):
+    """Converts a time in the key or value."""
+
     config_type = TimestampConverterConfig
 
     def __init__(self, config: TimestampConverterConfig) -> None:
@@ -137,15 +139,3 @@ def _stored_moment(microseconds: int) -> datetime:
     except ValueError as error:
         raise DataError(f"TimestampConverter: {error}") from None
     return moment
-
-
-class TimestampConverterKey(_TimestampConverter):
-    """Converts a time in the key."""
-
-    is_key = True
-
-
-class TimestampConverterValue(_TimestampConverter):
-    """Converts a time in the value."""
-
-    is_key = False
