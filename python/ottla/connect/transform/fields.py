@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import re
 from dataclasses import dataclass, replace
-from typing import Annotated, Any
+from typing import Annotated, Any, Final
 
 from ottla.connect.api import ConnectRecord, DataError, Setting
 from ottla.connect.schema import Field, PerSchema, Schema, SchemaType, struct
 from ottla.connect.settings import ConfigType
 from ottla.connect.transform import KeepNulls, PartTransform, R, Transform, copied, field_value, need_map, need_struct
+
+_STEP: Final = re.compile(r"(?:\A|\.)(?:`(.*?)`(?=\.|\Z)|([^.]*))", re.DOTALL)
 
 
 def path_of(field: str) -> list[str]:
@@ -17,27 +20,11 @@ def path_of(field: str) -> list[str]:
     Raises:
         ValueError: A backtick is not closed.
     """
-    steps, step, position = [], "", 0
-    while position < len(field):
-        if field[position] == "`" and not step:
-            end = position + 1
-            while (end := field.find("`", end)) >= 0 and field[end + 1 : end + 2] not in ("", "."):
-                end += 1
-            if end < 0:
-                raise ValueError(f"{field!r} has a backtick that is not closed")
-            step, position = field[position + 1 : end], end + 1
-            steps.append(step)
-            step = ""
-            position += 1
-            continue
-        if field[position] == ".":
-            steps.append(step)
-            step = ""
-        else:
-            step += field[position]
-        position += 1
-    if step or not steps or field.endswith("."):
-        steps.append(step)
+    steps = []
+    for step in _STEP.finditer(field):
+        if step[1] is None and step[2].startswith("`"):
+            raise ValueError(f"{field!r} has a backtick that is not closed")
+        steps.append(step[2] if step[1] is None else step[1])
     return steps
 
 

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+import re
 from datetime import UTC, datetime, timedelta, timezone
-from itertools import groupby
 from typing import Final
 
 from ottla._common.expressions import Pattern
@@ -14,6 +14,7 @@ _MONTHS: Final = (
 )
 _DAYS: Final = "Monday Tuesday Wednesday Thursday Friday Saturday Sunday".split()  # noqa: SIM905
 _KNOWN: Final = frozenset("GyYMdDEuHkKhmsSazZX")
+_TOKEN: Final = re.compile(r"'(?P<quoted>[^']*)'|(?P<letter>[A-Za-z])(?P=letter)*|.", re.DOTALL)
 
 
 class JavaDateFormat:
@@ -22,24 +23,15 @@ class JavaDateFormat:
     def __init__(self, pattern: str) -> None:
         self._parts: list[tuple[str, int] | str] = []
         """Pattern letters with their repeat counts, and literal strings."""
-        position = 0
-        while position < len(pattern):
-            char = pattern[position]
-            if char == "'":
-                end = pattern.find("'", position + 1)
-                if end < 0:
-                    raise ValueError(f"{pattern!r} has a quote that is not closed")
-                self._parts.append(pattern[position + 1 : end] or "'")
-                position = end + 1
-            elif char.isascii() and char.isalpha():
-                if char not in _KNOWN:
-                    raise ValueError(f"{pattern!r} has the letter {char!r}, which is not a supported pattern letter")
-                count = len(next("".join(group) for _, group in groupby(pattern[position:])))
-                self._parts.append((char, count))
-                position += count
+        for token in _TOKEN.finditer(pattern):
+            if token[0] == "'":
+                raise ValueError(f"{pattern!r} has a quote that is not closed")
+            if (letter := token["letter"]) is None:
+                self._parts.append(token[0] if token["quoted"] is None else token["quoted"] or "'")
+            elif letter in _KNOWN:
+                self._parts.append((letter, len(token[0])))
             else:
-                self._parts.append(char)
-                position += 1
+                raise ValueError(f"{pattern!r} has the letter {letter!r}, which is not a supported pattern letter")
         self._expression = Pattern("".join(self._expressions()), flags="i")
 
     def format(self, moment: datetime) -> str:

@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 import re
+from typing import Final
 
 from ottla._common.expressions import InvalidExpression, Match, Pattern, pattern
+
+_REPLACED: Final = re.compile(r"\\(.)|\$(?:\{([^}]*)\}|([0-9]{1,9}))?", re.DOTALL)
 
 
 def check_regex(text: str) -> str | None:
@@ -31,31 +34,20 @@ def expand(found: Match, replacement: str) -> str:
     Raises:
         ValueError: The replacement refers to a group that does not exist.
     """
-    out, position = "", 0
-    while position < len(replacement):
-        char = replacement[position]
-        position += 1
-        if char == "\\" and position < len(replacement):
-            out += replacement[position]
-            position += 1
-        elif char == "$":
-            named = re.compile(r"\{([^}]*)\}").match(replacement, position)
-            if named is not None:
-                group: str | int = named[1]
-                position = named.end()
-            else:
-                digits = re.compile(r"[0-9]{1,9}").match(replacement, position)
-                if digits is None:
-                    raise ValueError(f"{replacement!r} has a $ without a group")
-                # Use the longest run of digits that names an existing group.
-                text = digits[0]
-                while len(text) > 1 and int(text) > len(found.groups()):
-                    text = text[:-1]
-                group, position = int(text), position + len(text)
-            try:
-                out += found[group] or ""
-            except IndexError:
-                raise ValueError(f"{replacement!r} names the group {group}, which does not exist") from None
-        else:
-            out += char
-    return out
+
+    def replaced(part: re.Match[str]) -> str:
+        escaped, name, digits = part.groups()
+        if escaped is not None:
+            return escaped
+        if name is None and digits is None:
+            raise ValueError(f"{replacement!r} has a $ without a group")
+        number = digits or ""
+        while len(number) > 1 and int(number) > len(found.groups()):  # the longest that names an existing group
+            number = number[:-1]
+        group = int(number) if name is None else name
+        try:
+            return (found[group] or "") + (digits or "")[len(number) :]
+        except IndexError:
+            raise ValueError(f"{replacement!r} names the group {group}, which does not exist") from None
+
+    return _REPLACED.sub(replaced, replacement)
