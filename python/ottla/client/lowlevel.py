@@ -12,7 +12,7 @@ Applications need only `ottla.client`. This module adds:
   `discard_cancelled_errors` clears the errors that a producer keeps after cancelled waits. `wait_for_schema` waits for
   a lookup in a schema registry. `record_batch` converts the result of `Consumer.poll_raw` to Arrow.
 - Topics: `create_service_topic` lowers the replication factor in a cluster that is too small for it.
-  `check_compacted` rejects a topic whose records retention could delete. `request_backup` adds one to a bucket.
+  `ensure_service_topic` accepts one that exists. `ensure_state_topic` also has it compacted and backed up.
 - Threads: `submit` starts work on the client thread, where `Tasks` owns background tasks. `block` runs a client's
   coroutine in a thread without an event loop. `Event` can be set from any thread.
 - Settings: `ADMIN`, `CONSUMER` and `PRODUCER` are the `Table`s of the Kafka properties that each client accepts.
@@ -28,13 +28,13 @@ from ottla._common.lazy import lazy_exports
 __all__ = [
     "ADMIN", "Assignor", "CONSUMER", "ClassicMember", "Event", "FETCH_VERSION_MAX", "MalformedSubscription",
     "MemberState", "MemberSubscription", "Membership", "Network", "Outcome", "PRODUCER", "Subscriptions", "Table",
-    "Tasks", "block", "check_compacted", "check_positions", "create_service_topic", "discard_cancelled_errors",
+    "Tasks", "block", "check_positions", "create_service_topic", "discard_cancelled_errors", "ensure_service_topic",
     "decode_subscription", "fetch", "known_timestamp", "list_offsets", "now_ms", "partition_for", "record_batch",
-    "records_of", "request_backup", "submit", "default_security_settings", "wait_for_schema",
+    "records_of", "ensure_state_topic", "submit", "default_security_settings", "wait_for_schema",
 ]  # fmt: skip
 
 if TYPE_CHECKING:
-    from ottla.client._admin.service_topics import check_compacted, create_service_topic, request_backup
+    from ottla.client._admin.service_topics import create_service_topic, ensure_service_topic, ensure_state_topic
     from ottla.client._configuration import ADMIN, CONSUMER, PRODUCER, Table
     from ottla.client._consumer.arrow import record_batch
     from ottla.client._consumer.core.assignors import Assignor, Subscriptions
@@ -59,7 +59,7 @@ else:
     __getattr__, __dir__ = lazy_exports(
         globals(),
         {
-            "ottla.client._admin.service_topics": "check_compacted create_service_topic request_backup",
+            "ottla.client._admin.service_topics": "create_service_topic ensure_service_topic ensure_state_topic",
             "ottla.client._configuration": "ADMIN CONSUMER PRODUCER Table",
             "ottla.client._consumer.arrow": "record_batch",
             "ottla.client._consumer.core.assignors": "Assignor Subscriptions",

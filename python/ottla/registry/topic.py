@@ -18,7 +18,7 @@ import msgspec
 import trio
 
 from ottla.client import Admin, Consumer, NewTopic, Producer, TopicPartition
-from ottla.client.lowlevel import check_compacted, create_service_topic, request_backup
+from ottla.client.lowlevel import ensure_state_topic
 from ottla.errors import ErrorCode, FencedError, KafkaError
 from ottla.registry.bounded import run_bounded
 from ottla.registry.changes import Change, Records
@@ -130,27 +130,10 @@ class SchemasTopic:
 
     async def _make_topic(self) -> None:
         async with Admin(self._servers) as admin:
-            topic = NewTopic(
-                name=self._topic,
-                partitions=1,
-                replication_factor=REPLICATION_FACTOR,
-                configs={"cleanup.policy": "compact"},
-            )
-            try:
-                await create_service_topic(admin, topic)
-            except KafkaError as error:
-                if error.code is not ErrorCode.TOPIC_ALREADY_EXISTS:
-                    raise
-                await check_compacted(admin, self._topic, "the registry's schemas")
-            # Another registry may still be creating the topic.
-            await admin.network.refresh_until_known([self._topic], auto_create=False, timeout_ms=30_000)
-            await request_backup(admin, self._topic)
-            (view,) = await admin.topics.describe([self._topic])
-            if len(view.partitions) != 1:
-                raise KafkaError(
-                    ErrorCode.INVALID_PARTITIONS,
-                    f"the schemas topic {self._topic} has {len(view.partitions)} partitions: it must have one",
-                )
+            topic = NewTopic(name=self._topic, partitions=1, replication_factor=REPLICATION_FACTOR)
+            if (count := await ensure_state_topic(admin, topic, "the registry's schemas")) != 1:
+                text = f"the schemas topic {self._topic} has {count} partitions: it must have one"
+                raise KafkaError(ErrorCode.INVALID_PARTITIONS, text)
 
     async def catch_up(self) -> None:
         """Wait until the changes that another writer has acknowledged are replayed. Raise `RegistryError`."""

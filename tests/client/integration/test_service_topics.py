@@ -9,6 +9,8 @@ from typing import Any, cast
 import pytest
 
 import ottla
+from ottla._auth.acl import Acl, Operation, PatternType, Permission, ResourceType
+from ottla.broker.config.protection import STANDARD_AUTHORIZER
 from ottla.client import NewTopic, PartitionView, TopicView, lowlevel
 from ottla.errors import ErrorCode, KafkaError
 from ottla.testing.embedded_registry import EmbeddedRegistry
@@ -68,3 +70,27 @@ def test_topics_get_three_replicas_while_one_of_three_brokers_is_down() -> None:
         factors = {view.name: len(view.partitions[0].replicas) for view in cluster.admin.topics.list_topics()}
         assert {"copied", "_schemas"} < factors.keys()
         assert set(factors.values()) == {3}, factors
+
+
+def test_the_registry_needs_no_permission_to_create_a_topic_that_exists() -> None:
+    settings = {"authorizer.class.name": STANDARD_AUTHORIZER, "allow.everyone.if.no.acl.found": "true"}
+    with ottla.embedded(settings=settings) as broker:
+        broker.admin.topics.create([NewTopic(name="_schemas", partitions=1, configs={"cleanup.policy": "compact"})])
+        acls = [
+            Acl(
+                resource=resource,
+                name=name,
+                pattern=PatternType.LITERAL,
+                principal="User:ANONYMOUS",
+                host="*",
+                operation=operation,
+                permission=permission,
+            )
+            for resource, name in ((ResourceType.TOPIC, "_schemas"), (ResourceType.CLUSTER, "kafka-cluster"))
+            for operation, permission in ((Operation.ALL, Permission.ALLOW), (Operation.CREATE, Permission.DENY))
+        ]
+        broker.admin.access.create_acls(acls)
+        wait_until(lambda: len(broker.admin.access.acls()) == len(acls))
+        registry = EmbeddedRegistry()
+        assert registry.start(broker.bootstrap_servers).startswith("http://")
+        registry.stop()

@@ -50,17 +50,39 @@ async def create_service_topic(admin: Admin, topic: NewTopic) -> None:
     raise rejection
 
 
-async def check_compacted(admin: Admin, topic: str, contents: str) -> None:
-    """Check that retention cannot delete a topic's records. The check is skipped without `DescribeConfigs`.
+async def ensure_service_topic(admin: Admin, topic: NewTopic) -> bool:
+    """Like `create_service_topic`, but return False if the topic exists. That needs no `Create` permission."""
+    try:
+        await create_service_topic(admin, topic)
+    except KafkaError as error:
+        if error.code is ErrorCode.TOPIC_AUTHORIZATION_FAILED:
+            if all(view.name != topic.name for view in await admin.topics.list_topics(internal=True)):
+                raise
+        elif error.code is not ErrorCode.TOPIC_ALREADY_EXISTS:
+            raise
+        return False
+    return True
 
-    Args:
-        admin: An open admin client.
-        topic: The topic's name.
-        contents: What the topic holds, for the error message.
+
+async def ensure_state_topic(admin: Admin, topic: NewTopic, contents: str) -> int:
+    """Create a compacted topic if it is missing, have it backed up, and return its number of partitions.
+
+    `contents` says what the topic holds, for the error message.
 
     Raises:
-        KafkaError: `INVALID_CONFIG` unless `cleanup.policy` is `compact`.
+        KafkaError: As from `create_service_topic`. `INVALID_CONFIG` if the topic exists and is not compacted.
     """
+    if not await ensure_service_topic(admin, replace(topic, configs={"cleanup.policy": "compact"})):
+        await _check_compacted(admin, topic.name, contents)
+    # Another instance may have just created the topic, so some brokers may not have its metadata yet.
+    await admin.network.refresh_until_known([topic.name], auto_create=False, timeout_ms=30_000)
+    await _request_backup(admin, topic.name)
+    (view,) = await admin.topics.describe([topic.name])
+    return len(view.partitions)
+
+
+async def _check_compacted(admin: Admin, topic: str, contents: str) -> None:
+    """Check that retention cannot delete a topic's records. The check is skipped without `DescribeConfigs`."""
     try:
         entries = await admin.configs.describe(ResourceType.TOPIC, topic, keys=["cleanup.policy"])
     except KafkaError as error:
@@ -71,7 +93,7 @@ async def check_compacted(admin: Admin, topic: str, contents: str) -> None:
         raise KafkaError(ErrorCode.INVALID_CONFIG, text)
 
 
-async def request_backup(admin: Admin, topic: str) -> None:
+async def _request_backup(admin: Admin, topic: str) -> None:
     """Have an Ottla cluster with a bucket back up a service's topic, unless it recognises the name anyway.
 
     Apache Kafka rejects the setting, and so does a cluster in which the client lacks `AlterConfigs`. That is no error.

@@ -13,6 +13,7 @@ from typing import Final
 
 import trio
 
+from ottla.client import NewTopic
 from ottla.client.lowlevel import PRODUCER
 from ottla.connect.access import set_default
 from ottla.connect.runtime.clients import open_admin
@@ -20,7 +21,7 @@ from ottla.connect.runtime.members import WorkerMembership, follow_members
 from ottla.connect.runtime.operations import Operations
 from ottla.connect.runtime.ports import RestPorts
 from ottla.connect.runtime.rest import application
-from ottla.connect.runtime.storage import InternalTopic, KafkaStorage, StandaloneStorage, Storage
+from ottla.connect.runtime.storage import KafkaStorage, StandaloneStorage, Storage
 from ottla.connect.runtime.worker import Worker
 from ottla.connect.worker.assignment import Members
 from ottla.connect.worker_config import Worker as WorkerSettings
@@ -40,17 +41,17 @@ def make_storage(settings: WorkerSettings) -> Storage:
     return KafkaStorage(
         settings.own_settings(PRODUCER, "producer."),
         settings.own_settings(),
-        configs=InternalTopic(
+        configs=NewTopic(
             name=config.config_storage_topic,
             partitions=1,
             replication_factor=config.config_storage_replication_factor,
         ),
-        statuses=InternalTopic(
+        statuses=NewTopic(
             name=config.status_storage_topic,
             partitions=config.status_storage_partitions,
             replication_factor=config.status_storage_replication_factor,
         ),
-        offsets=InternalTopic(
+        offsets=NewTopic(
             name=config.offset_storage_topic,
             partitions=config.offset_storage_partitions,
             replication_factor=config.offset_storage_replication_factor,

@@ -11,7 +11,7 @@ import os
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import AsyncExitStack, contextmanager
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
@@ -19,7 +19,10 @@ import anyio
 import msgspec
 
 from ottla.client import LATEST, Admin, Consumer, NewTopic, Producer, TopicPartition
-from ottla.client.lowlevel import check_compacted, create_service_topic, discard_cancelled_errors, request_backup
+from ottla.client.lowlevel import (
+    discard_cancelled_errors,
+    ensure_state_topic,
+)
 from ottla.connect.runtime.clients import connection_settings, open_admin
 from ottla.connect.worker.codec import StorageRecord
 from ottla.connect.worker.configs import Configs
@@ -135,15 +138,6 @@ class StandaloneStorage(Storage):
         beside.replace(file)
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class InternalTopic:
-    """The settings with which a missing internal topic is created."""
-
-    name: str
-    partitions: int
-    replication_factor: int
-
-
 class KafkaStorage(Storage):
     """The storage of a distributed worker, in Kafka Connect's internal topics and formats."""
 
@@ -152,9 +146,9 @@ class KafkaStorage(Storage):
         producer_settings: Mapping[str, str],
         consumer_settings: Mapping[str, str],
         *,
-        configs: InternalTopic,
-        statuses: InternalTopic,
-        offsets: InternalTopic,
+        configs: NewTopic,
+        statuses: NewTopic,
+        offsets: NewTopic,
     ) -> None:
         super().__init__()
         self._producer_settings, self._consumer_settings = producer_settings, consumer_settings
@@ -206,31 +200,13 @@ class KafkaStorage(Storage):
         if records:
             self.notify()
 
-    async def _make(self, admin: Admin, topic: InternalTopic) -> list[TopicPartition]:
+    async def _make(self, admin: Admin, topic: NewTopic) -> list[TopicPartition]:
         """Create a topic if it is missing. An existing one must be compacted, or retention would delete state."""
-        wanted = NewTopic(
-            name=topic.name,
-            partitions=topic.partitions,
-            replication_factor=topic.replication_factor,
-            configs={"cleanup.policy": "compact"},
-        )
-        try:
-            await create_service_topic(admin, wanted)
-        except KafkaError as error:
-            if error.code is ErrorCode.TOPIC_AUTHORIZATION_FAILED:  # an existing topic needs no `Create`
-                if all(view.name != topic.name for view in await admin.topics.list_topics(internal=True)):
-                    raise
-            elif error.code is not ErrorCode.TOPIC_ALREADY_EXISTS:
-                raise
-            await check_compacted(admin, topic.name, "the worker's records")
-        # Another worker may have just created the topic, so some brokers may not have its metadata yet.
-        await admin.network.refresh_until_known({topic.name}, auto_create=False, timeout_ms=30_000)
-        await request_backup(admin, topic.name)
-        (view,) = await admin.topics.describe([topic.name])
-        if topic is self._topics[0] and len(view.partitions) != 1:
-            text = f"the config topic {topic.name} has {len(view.partitions)} partitions: it must have one"
+        count = await ensure_state_topic(admin, topic, "the worker's records")
+        if topic is self._topics[0] and count != 1:
+            text = f"the config topic {topic.name} has {count} partitions: it must have one"
             raise KafkaError(ErrorCode.INVALID_PARTITIONS, text)
-        return [TopicPartition(topic.name, partition) for partition in range(len(view.partitions))]
+        return [TopicPartition(topic.name, partition) for partition in range(count)]
 
     async def write_configs(self, records: Sequence[StorageRecord]) -> None:
         await self._write(self._topics[0].name, records, partition=0)

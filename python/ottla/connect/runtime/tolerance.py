@@ -8,7 +8,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
 from ottla.client import NewTopic, Producer, ProducerRecord
-from ottla.client.lowlevel import create_service_topic, known_timestamp
+from ottla.client.lowlevel import ensure_service_topic, known_timestamp
 from ottla.connect.api import ConfigError, ConnectError, DataError, RetriableError, SourceRecord
 from ottla.connect.pipeline import ServiceError, StageError
 from ottla.connect.runtime.clients import open_admin
@@ -62,14 +62,7 @@ class Tolerance:
         """Create the dead letter queue topic if it is missing, or raise `KafkaError`."""
         async with open_admin(settings) as admin:
             topic = NewTopic(name=self.topic, partitions=1, replication_factor=self._replication_factor)
-            try:
-                await create_service_topic(admin, topic)
-            except KafkaError as error:
-                if error.code is ErrorCode.TOPIC_AUTHORIZATION_FAILED:  # an existing topic needs no `Create`
-                    if all(view.name != self.topic for view in await admin.topics.list_topics()):
-                        raise
-                elif error.code is not ErrorCode.TOPIC_ALREADY_EXISTS:
-                    raise
+            await ensure_service_topic(admin, topic)
 
     async def on_error(self, error: StageError, record: Any, topic_id: str | None = None) -> None:
         """Handle a failed record.
