@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Final
 
 from ottla._config.properties import decode_properties, parse_properties
+from ottla._config.reader import below
 
 _VARIABLE: Final = re.compile(r"\$\{([^}]*+)(\})?")
 """`${provider:[path:]key}` as in Kafka's ConfigTransformer. It also consumes an unclosed one, to take linear time."""
@@ -84,10 +85,7 @@ def _provider(name: str, settings: Mapping[str, str], environment: Mapping[str, 
     if factory is None:
         known = ", ".join(_PACKAGE + known for known in _BY_CLASS)
         raise InvalidPlaceholder(f"{PROVIDERS}.{name}.class is {kind or 'not set'}; use one of {known}")
-    prefix = f"{PROVIDERS}.{name}.param."
-    return factory(
-        {key.removeprefix(prefix): text for key, text in settings.items() if key.startswith(prefix)}, environment
-    )
+    return factory(below(f"{PROVIDERS}.{name}.param.", settings), environment)
 
 
 def _environment(parameters: Mapping[str, str], environment: Mapping[str, str]) -> Provider:

@@ -54,6 +54,11 @@ def read(
     return values
 
 
+def below(prefix: str, settings: Mapping[str, str]) -> dict[str, str]:
+    """Return the settings that start with a prefix, with the prefix removed."""
+    return {name.removeprefix(prefix): text for name, text in settings.items() if name.startswith(prefix)}
+
+
 def did_you_mean(name: str, known: Iterable[str]) -> str:
     """Return a suffix for an error message that suggests the most similar known name; "" if none is similar."""
     from difflib import get_close_matches  # imported lazily: only error messages need it

@@ -24,8 +24,8 @@ from pathlib import Path
 from typing import Any
 
 from ottla._common.extras import needs_extra
+from ottla._config.definition import java_double
 from ottla._config.properties import InvalidProperties, decode_properties, parse_properties
-from ottla.connect.convert.text import float_text
 from ottla.connect.settings import ConfigError
 
 
@@ -46,7 +46,7 @@ def _text(name: str, value: Any) -> str:
         return ",".join(_text(name, part) for part in value)
     if value is None or isinstance(value, dict):
         raise ConfigError(name, f"{name} has no value")
-    return float_text(value) if isinstance(value, float) else str(value)
+    return java_double(value) if isinstance(value, float) else str(value)
 
 
 def flattened(values: Mapping[str, Any], prefix: str = "") -> dict[str, str]:

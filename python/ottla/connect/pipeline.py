@@ -10,6 +10,7 @@ from dataclasses import dataclass, replace
 from typing import Any, Final, Literal, TypeVar
 
 from ottla._common.topics import is_valid_name
+from ottla._config.reader import below
 from ottla._schemas.framing import ID_HEADERS, framed
 from ottla.connect.access import current
 from ottla.connect.api import (
@@ -85,11 +86,6 @@ def configured(
     if plugin.name.endswith("$Key"):
         instance.is_key = True
     return instance
-
-
-def below(prefix: str, config: Mapping[str, str]) -> dict[str, str]:
-    """Return the settings that start with a prefix, with the prefix removed."""
-    return {key.removeprefix(prefix): text for key, text in config.items() if key.startswith(prefix)}
 
 
 def names(text: str) -> list[str]:

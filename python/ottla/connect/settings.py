@@ -46,7 +46,7 @@ from ottla._config.definition import (
     between,
     one_of,
 )
-from ottla._config.reader import read
+from ottla._config.reader import below, read
 from ottla.connect.access import current, path_problem
 
 __all__ = ["HIDDEN", "ConfigError", "ConfigType", "InvalidConfig", "Secret", "Setting", "keys_of", "read_config"]
@@ -274,8 +274,7 @@ def read_config(config_type: type[C], texts: Mapping[str, str]) -> C:
         values |= read({key.name: key}, {} if text is None else {key.name: text}, errors=errors)
     for name, hint in get_type_hints(config_type).items():
         if get_origin(hint) is Mapping:
-            prefix = name.replace("_", ".") + "."
-            values[name] = {key.removeprefix(prefix): text for key, text in texts.items() if key.startswith(prefix)}
+            values[name] = below(name.replace("_", ".") + ".", texts)
     if not errors:
         try:
             return config_type(**values)

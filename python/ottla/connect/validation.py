@@ -11,12 +11,12 @@ from typing import Any, Final
 
 from ottla._config.definition import HIDDEN, ConfigError, ConfigKey, ConfigType, InvalidConfig, Valid, parse_type
 from ottla._config.providers import InvalidPlaceholder
-from ottla._config.reader import read
+from ottla._config.reader import below, read
 from ottla.connect import plugins
 from ottla.connect.api import ConnectError
 from ottla.connect.connector_config import ConnectorKind, connector_keys
 from ottla.connect.errors import RestError, bad_request
-from ottla.connect.pipeline import SIMPLE_HEADERS, below, names
+from ottla.connect.pipeline import SIMPLE_HEADERS, names
 from ottla.connect.plugin_versions import version_problem
 from ottla.connect.plugins import Plugin, UnknownPlugin
 from ottla.connect.secrets import masked, scrubbed, without_provided

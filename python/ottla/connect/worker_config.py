@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Annotated, Final
 
 from ottla._config.providers import PROVIDERS
+from ottla._config.reader import below
 from ottla._http.security import BASIC_EXTENSION
 from ottla.client.lowlevel import CONSUMER, PRODUCER, Table, default_security_settings
 from ottla.connect.access import ALLOWED_PATHS, Access, is_below
@@ -184,7 +185,7 @@ class Worker:
 
     def own_settings(self, table: Table = CONSUMER, prefix: str = "consumer.") -> dict[str, str]:
         """Return the settings of the worker's own clients, which use its internal topics and its group."""
-        tuning = {name: text for name, text in _below(prefix, self.texts).items() if not _is_security(name)}
+        tuning = {name: text for name, text in below(prefix, self.texts).items() if not _is_security(name)}
         found = tuning | self._own_login() | {"bootstrap.servers": self.config.bootstrap_servers}
         return {name: text for name, text in found.items() if name in table or name == "bootstrap.servers"}
 
@@ -207,8 +208,8 @@ class Worker:
             return {name: text for name, text in texts.items() if name in table or name == "bootstrap.servers"}
 
         found = known(self._own_login() if is_operator else {}) | {"bootstrap.servers": self.config.bootstrap_servers}
-        found |= known(_below(prefix, self.texts))
-        overrides = known(_below(prefix + "override.", connector))
+        found |= known(below(prefix, self.texts))
+        overrides = known(below(prefix + "override.", connector))
         changed = [name for name, text in overrides.items() if text != found.get(name)]
         is_elsewhere = any(
             _is_address(table, name) and not _entries(overrides[name]) <= _entries(found["bootstrap.servers"])
@@ -268,7 +269,3 @@ def _is_address(table: Table, name: str) -> bool:
 
 def _entries(text: str) -> set[str]:
     return {entry.strip() for entry in text.split(",")}
-
-
-def _below(prefix: str, texts: Mapping[str, str]) -> dict[str, str]:
-    return {name.removeprefix(prefix): text for name, text in texts.items() if name.startswith(prefix)}

@@ -11,7 +11,7 @@ from msgspec import Struct
 
 from ottla._config.definition import INT, LIST, LONG, PASSWORD, STRING, ConfigKey, InvalidConfig, at_least, by_name
 from ottla._config.providers import PROVIDERS
-from ottla._config.reader import did_you_mean, read
+from ottla._config.reader import below, did_you_mean, read
 from ottla._http import credentials, security
 from ottla._http.origin import is_loopback
 from ottla._http.tls import TLS_KEYS, Tls
@@ -98,7 +98,7 @@ def settings_of(
             raise InvalidConfig(f"{name} is invalid: {problem}")
     public_origin = _origin(values["public.url"]) if "public.url" in values else None
     port = security.PortSecurity(given)
-    login = _login(given, values, has_passwords, cluster) if has_passwords or _below(given, "oidc.") else None
+    login = _login(given, values, has_passwords, cluster) if has_passwords or below("oidc.", given) else None
     public_url = values.get("public.url", "")
     if login is None:
         remedy = "pass --login, or --insecure to give every visitor the permissions of the console's own connection."
@@ -111,12 +111,12 @@ def settings_of(
     logins = {
         values[name]: credentials.Credentials(own)
         for name in (CONNECT_URL, REGISTRY_URL)
-        if name in values and (own := _below(given, name.removesuffix("url"))).keys() - {"url"}
+        if name in values and (own := below(name.removesuffix("url"), given)).keys() - {"url"}
     }
     # Any group member can advertise an arbitrary address, so send credentials only to the Streams instances that the
     # operator has listed.
-    logins |= dict.fromkeys(instances, credentials.Credentials(_below(given, "streams.")))
-    registry_config = {name: text for name, text in _below(given, "schema.registry.").items() if name != "url"}
+    logins |= dict.fromkeys(instances, credentials.Credentials(below("streams.", given)))
+    registry_config = {name: text for name, text in below("schema.registry.", given).items() if name != "url"}
     options = Options(
         read_only=read_only,
         connect=values.get(CONNECT_URL),
@@ -143,10 +143,6 @@ def _origin(url: str) -> str:
     return url.rstrip("/").lower().removesuffix(":443" if url.startswith("https:") else ":80")
 
 
-def _below(given: Mapping[str, str], prefix: str) -> dict[str, str]:
-    return {name.removeprefix(prefix): value for name, value in given.items() if name.startswith(prefix)}
-
-
 def _is_insecure(given: Mapping[str, str]) -> bool:
     return bool(read(security.KEYS, given).get(security.INSECURE))
 
@@ -167,7 +163,7 @@ def _login(
     has_plain = protocol == "SASL_SSL" or cluster.get("sasl_mechanism") == "PLAIN"
     mechanisms = ("SCRAM-SHA-512", "SCRAM-SHA-256", *["PLAIN"] * has_plain) if has_passwords else ()
     provider = None
-    if oidc := _below(given, "oidc."):
+    if oidc := below("oidc.", given):
         from ottla.console.oidc import Provider, is_protected
 
         if not is_protected(values.get("oidc.issuer", "")) or not values.get("oidc.client.id"):

@@ -7,6 +7,7 @@ from collections.abc import Mapping, Sequence
 from typing import Final
 
 from ottla._config.definition import LIST, STRING, ConfigKey, InvalidConfig, by_name
+from ottla._config.reader import below
 from ottla._http.credentials import Credentials
 from ottla._http.listener import parse_listener
 from ottla._http.origin import AllowedHosts
@@ -64,7 +65,7 @@ class Settings:
         stores = tls_settings(texts) if self.security.tls else {}
         self.credentials = Credentials({name: text for name, text in stores.items() if name in TLS_KEYS})
         """For connections to other registries. A forwarded request carries its caller's login."""
-        store = {name.removeprefix(_STORE): text for name, text in texts.items() if name.startswith(_STORE)}
+        store = below(_STORE, texts)
         self.topic = store.get("topic", _TOPIC)
         self.client = {name: text for name, text in store.items() if name in ADMIN}
         """The settings of the Kafka clients."""

@@ -16,6 +16,7 @@ from datetime import time as time_of_day
 from decimal import Decimal
 from typing import Any, Final
 
+from ottla._config.definition import java_double
 from ottla.connect.schema import (
     BOOLEAN,
     DATE,
@@ -34,22 +35,6 @@ from ottla.connect.schema import (
     array,
     map_of,
 )
-
-
-def float_text(value: float) -> str:
-    """Format a float as Java does: `1.0`, `1.0E10`, `1.0E-5`, `NaN`, `-Infinity`."""
-    if math.isnan(value):
-        return "NaN"
-    if math.isinf(value):
-        return "Infinity" if value > 0 else "-Infinity"
-    if value == 0 or 1e-3 <= abs(value) < 1e7:
-        text = repr(value)
-        return text if "e" not in text else f"{Decimal(text):f}"
-    sign, digits, exponent = Decimal(repr(value)).as_tuple()
-    assert isinstance(exponent, int)
-    plain = "".join(map(str, digits)).rstrip("0") or "0"
-    power = exponent + len(digits) - 1
-    return f"{'-' if sign else ''}{plain[0]}.{plain[1:] or '0'}E{power}"
 
 
 def to_float32(value: float) -> float:
@@ -103,7 +88,7 @@ def text_of(value: Any, schema: Schema | None = None) -> str:
     if isinstance(value, bool):
         return "true" if value else "false"
     if isinstance(value, float):
-        return float_text(value)
+        return java_double(value)
     if isinstance(value, bytes):
         try:
             return value.decode()

@@ -20,10 +20,10 @@ from starlette.responses import Response
 from starlette.routing import Route
 from starlette.types import ASGIApp
 
+from ottla._config.definition import java_double
 from ottla._http.asgi import Handler, KeepEncodedPaths, flag, routes
 from ottla._http.credentials import Credentials
 from ottla.connect import plugins
-from ottla.connect.convert.text import float_text
 from ottla.connect.errors import RestError, bad_request
 from ottla.connect.plugin_versions import version_problem
 from ottla.connect.plugins import UnknownPlugin
@@ -84,7 +84,7 @@ def config_of(body: Any, *, with_nulls: bool = False) -> dict[str, Any]:
             raise bad_request(f"the value of {key!r} is null")
         if isinstance(value, bool):
             value = str(value).lower()
-        found[key] = float_text(value) if isinstance(value, float) else None if value is None else str(value)
+        found[key] = java_double(value) if isinstance(value, float) else None if value is None else str(value)
     return found
 
 

@@ -6,8 +6,9 @@ from collections.abc import Mapping
 from typing import Final
 
 from ottla._common.expressions import pattern
+from ottla._config.reader import below
 from ottla.client import NewTopic
-from ottla.connect.pipeline import below, names
+from ottla.connect.pipeline import names
 from ottla.connect.runtime.clients import open_admin
 from ottla.errors import ErrorCode, KafkaError
 
