@@ -223,6 +223,19 @@ def paths_problem(paths: Callable[..., Iterable[str]], *arguments: Any) -> str |
         return str(error)
 
 
+def parsed_by(parse: Callable[[Any], object], error_type: type[Exception] = ValueError) -> Callable[[Any], str | None]:
+    """Return a `Setting.check` that reports the error which `parse` raises for a value."""
+
+    def check(value: Any) -> str | None:
+        try:
+            parse(value)
+        except error_type as error:
+            return str(error)
+        return None
+
+    return check
+
+
 def other_tls_keys(prefixes: str, advice: str) -> tuple[str, str]:
     """Return an entry of `refused` for unknown TLS settings. If one were ignored, a password could travel in clear."""
     return rf"(?i)({prefixes})\.(?!history\.).*?(ssl|tls|encryption|channel.?binding|require.?auth).*", advice

@@ -20,7 +20,7 @@ from ottla.connect.pipeline import SIMPLE_HEADERS, names
 from ottla.connect.plugin_versions import version_problem
 from ottla.connect.plugins import Plugin, UnknownPlugin
 from ottla.connect.secrets import masked, scrubbed, without_provided
-from ottla.connect.settings import keys_of, read_config, refusals, to_text
+from ottla.connect.settings import keys_of, parsed_by, read_config, refusals, to_text
 from ottla.connect.tasks import client_path_errors, kind_of, resolved
 from ottla.connect.worker_config import WorkerConfig
 
@@ -348,14 +348,7 @@ def _version(installed: str) -> Valid:
 
 
 def _installed(kind: plugins.Kind) -> Valid:
-    def check(name: str) -> str | None:
-        try:
-            plugins.find(name, kind).load()
-        except UnknownPlugin as error:
-            return str(error)
-        return None
-
-    return Valid(check)
+    return Valid(parsed_by(lambda name: plugins.find(name, kind).load(), UnknownPlugin))
 
 
 def validate(

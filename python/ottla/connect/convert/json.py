@@ -13,18 +13,14 @@ from ottla.connect.convert.json_schemas import from_json, to_json
 from ottla.connect.convert.json_values import Number, Style, decoder, read_json, write_json
 from ottla.connect.convert.json_writer import writer
 from ottla.connect.schema import DECIMAL_NAME, PerSchema, Schema
-from ottla.connect.settings import ConfigType
+from ottla.connect.settings import ConfigType, parsed_by
 
 _scan = json.JSONDecoder().raw_decode
 _scan_exactly = json.JSONDecoder(parse_float=Number).raw_decode
 
 
-def _check_schema(text: str | None) -> str | None:
-    try:
-        from_json(read_json(text.encode()) if text else None)
-    except DataError as error:
-        return str(error)
-    return None
+def _fixed_schema(text: str | None) -> Schema | None:
+    return from_json(read_json(text.encode())) if text else None
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -59,7 +55,7 @@ class JsonConfig:
             group="Schemas",
             width="MEDIUM",
             display_name="Schema Content",
-            check=_check_schema,
+            check=parsed_by(_fixed_schema, DataError),
         ),
     ] = None
     decimal_format: Annotated[
@@ -140,7 +136,7 @@ class JsonConverter:
         self._writers = PerSchema(self._writer)
         self._schema: Schema | None = None
         """The schema that `_write` is for. Most records have that of their predecessor."""
-        fixed = from_json(read_json(config.schema_content.encode())) if config.schema_content else None
+        fixed = _fixed_schema(config.schema_content)
         self._fixed = (fixed, decoder(fixed, keep_null=keep_null)) if fixed is not None else None
         self._last: tuple[bytes, Schema | None, Convert] = b"", None, decoder(None)
         """The last envelope up to its payload, with its schema."""

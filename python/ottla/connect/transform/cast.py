@@ -30,6 +30,7 @@ from ottla.connect.schema import (
     Schema,
     SchemaType,
 )
+from ottla.connect.settings import parsed_by
 from ottla.connect.transform import KeepNulls, PartTransform, copied, need_map, need_struct
 
 TARGETS: Final[Mapping[str, Schema]] = {
@@ -62,17 +63,11 @@ def _spec(parts: tuple[str, ...]) -> dict[str | None, str]:
     return found
 
 
-def _check_spec(parts: tuple[str, ...]) -> str | None:
-    try:
-        _spec(parts)
-    except ValueError as error:
-        return str(error)
-    return None
-
-
 @dataclass(frozen=True, kw_only=True)
 class CastConfig(KeepNulls):
-    spec: Annotated[tuple[str, ...], Setting("`field:type,...`, or one type for the whole value.", check=_check_spec)]
+    spec: Annotated[
+        tuple[str, ...], Setting("`field:type,...`, or one type for the whole value.", check=parsed_by(_spec))
+    ]
 
 
 def _wrap(value: int, bits: int) -> int:

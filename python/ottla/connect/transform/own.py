@@ -14,6 +14,7 @@ from typing import Annotated, Any, Final
 from ottla.connect.access import load_named
 from ottla.connect.api import ConnectRecord, DataError, Setting
 from ottla.connect.schema import BYTES, FLOAT64, INT64, STRING, Field, Schema, SchemaType, optional
+from ottla.connect.settings import parsed_by
 from ottla.connect.transform import R, Transform
 
 
@@ -33,18 +34,10 @@ def _function(place: str) -> Callable[..., Any]:
     return made
 
 
-def _check_function(place: str) -> str | None:
-    try:
-        _function(place)
-    except ValueError as error:
-        return str(error)
-    return None
-
-
 @dataclass(frozen=True, kw_only=True)
 class PythonTransformConfig:
     function: Annotated[
-        str, Setting("`package.module:function`, from a record to a record, or to None.", check=_check_function)
+        str, Setting("`package.module:function`, from a record to a record, or to None.", check=parsed_by(_function))
     ]
 
 

@@ -7,6 +7,7 @@ from typing import Annotated
 
 from ottla.connect.api import DataError, Setting
 from ottla.connect.convert.logical import timestamp_of
+from ottla.connect.settings import parsed_by
 from ottla.connect.transform import NoConfig, R, Transform
 from ottla.connect.transform.java_dates import JavaDateFormat
 from ottla.connect.transform.regex import check_regex, compile_regex, expand
@@ -46,21 +47,13 @@ class RegexRouter(Transform[RegexRouterConfig]):
             raise DataError(f"RegexRouter: {error}") from None
 
 
-def _check_format(pattern: str) -> str | None:
-    try:
-        JavaDateFormat(pattern)
-    except ValueError as error:
-        return str(error)
-    return None
-
-
 @dataclass(frozen=True, kw_only=True)
 class TimestampRouterConfig:
     topic_format: Annotated[str, Setting("The new name, with `${topic}` and `${timestamp}`.", importance="HIGH")] = (
         "${topic}-${timestamp}"
     )
     timestamp_format: Annotated[
-        str, Setting("The timestamp's SimpleDateFormat pattern.", importance="HIGH", check=_check_format)
+        str, Setting("The timestamp's SimpleDateFormat pattern.", importance="HIGH", check=parsed_by(JavaDateFormat))
     ] = "yyyyMMdd"
 
 
