@@ -1,16 +1,14 @@
-"""The schema registry client: failover, errors, caches and both drivers."""
+"""The schema registry client: failover, errors and caches."""
 
 from __future__ import annotations
 
-import anyio
 import pytest
 
-from ottla._schemas.client import run, run_async
+from ottla._schemas.client import run
 from ottla._schemas.core import Registry, Request, RequestRejected
 
 
-@pytest.mark.parametrize("driver", ["blocking", "trio", "asyncio"])
-def test_urls_are_tried_in_order_and_ids_are_cached(driver: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_urls_are_tried_in_order_and_ids_are_cached(monkeypatch: pytest.MonkeyPatch) -> None:
     responses = [ConnectionError("refused"), (503, b"busy"), (200, b"<html>"), (200, b'{"id": 7}')]
     sent: list[Request] = []
 
@@ -22,7 +20,7 @@ def test_urls_are_tried_in_order_and_ids_are_cached(driver: str, monkeypatch: py
     registry = Registry(["http://a", "http://b", "http://c", "http://x:y@d/base/"])
     for _ in range(2):
         operation = registry.schema_id("a/b", '"int"', "AVRO", register=True)
-        assert (run(operation) if driver == "blocking" else anyio.run(run_async, operation, backend=driver)) == 7
+        assert run(operation) == 7
     assert sent[-1].url == "http://d/base/subjects/a%2Fb/versions"
     assert [request.headers.get("Authorization") for request in sent] == [None] * 3 + ["Basic eDp5"]
 

@@ -1,4 +1,4 @@
-"""The blocking and the async driver for the operations of `ottla._schemas.core.Registry`."""
+"""The driver for the operations of `ottla._schemas.core.Registry`."""
 
 from __future__ import annotations
 
@@ -20,20 +20,6 @@ def run(operation: Operation[T], credentials: Credentials | None = None) -> T:
         request = next(operation)
         while True:
             request = operation.send(_send(request, credentials))
-    except StopIteration as finished:
-        result: T = finished.value
-        return result
-
-
-async def run_async(operation: Operation[T], credentials: Credentials | None = None) -> T:
-    """Run an operation on Trio or asyncio. Only its requests use a worker thread; cancellation abandons them."""
-    from anyio import to_thread
-
-    try:
-        request = next(operation)
-        while True:
-            response = await to_thread.run_sync(_send, request, credentials, abandon_on_cancel=True)
-            request = operation.send(response)
     except StopIteration as finished:
         result: T = finished.value
         return result

@@ -16,7 +16,6 @@ from ottla._auth.principals import (
 from ottla._auth.scram import (
     MECHANISMS,
     AuthenticationFailed,
-    ScramClient,
     ScramCredential,
     ScramServer,
     credential_of,
@@ -25,6 +24,7 @@ from ottla._auth.scram import (
 )
 from ottla.broker.security.core.plain import PlainServer, users_of
 from ottla.broker.security.core.tokens import hmac_of, password_of, token_credential
+from tests.kit.scram import ScramClient
 
 
 def server(mechanism: str, users: dict[str, ScramCredential], *, is_token: bool = False) -> ScramServer:

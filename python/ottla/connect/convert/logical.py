@@ -29,7 +29,6 @@ def _checked(convert: Callable[..., T]) -> Callable[..., T]:
 
 
 timestamp_of: Final[Callable[[int], datetime]] = _checked(reader_of(LOGICAL[TIMESTAMP_NAME]))
-date_of: Final[Callable[[int], date]] = _checked(reader_of(LOGICAL[DATE_NAME]))
 time_of: Final[Callable[[int], time]] = _checked(reader_of(LOGICAL[TIME_NAME]))
 ms_of: Final[Callable[[datetime | time], int]] = writer_of(LOGICAL[TIMESTAMP_NAME])
 """Returns the milliseconds since 1970, or since midnight. A naive value is treated as UTC."""

@@ -28,7 +28,6 @@ TARGET: Final = "target-state-"
 RESTART: Final = "restart-connector-"
 LOGGER: Final = "logger-cluster-"
 FENCING: Final = "tasks-fencing-"
-SESSION_KEY: Final = "session-key"
 
 
 class Restart(NamedTuple):
@@ -52,7 +51,6 @@ class Configs:
         self.unfenced: set[str] = set()
         """Connectors that got new tasks since the last fencing. Their old tasks may still commit (KIP-618)."""
         self.loggers: dict[str, str] = {}
-        self.session_key: Mapping[str, Any] | None = None
         self.restarts: list[Restart] = []
         """Restart requests that have not been handled yet."""
         self.changes = 0
@@ -85,8 +83,6 @@ class Configs:
         elif name.startswith(FENCING) and content:
             self.fenced_tasks[name.removeprefix(FENCING)] = int(content.get("task-count") or 0)
             self.unfenced.discard(name.removeprefix(FENCING))
-        elif name == SESSION_KEY:
-            self.session_key = content
 
     def _on_connector(self, name: str, content: dict[str, Any] | None) -> None:
         if content is None:

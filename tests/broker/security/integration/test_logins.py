@@ -19,7 +19,7 @@ from joserfc.jwk import KeySet, RSAKey
 
 from ottla._auth.identity_provider import IdentityProvider
 from ottla._auth.jaas import parse_login
-from ottla._auth.scram import MECHANISMS, ScramClient, salted_password
+from ottla._auth.scram import MECHANISMS, salted_password
 from ottla._config.properties import parse_properties
 from ottla._protocol.messages.alter_user_scram_credentials import (
     AlterUserScramCredentialsRequest,
@@ -40,6 +40,7 @@ from ottla.broker.security.secured import ADMIN, secure
 from ottla.client import Producer
 from ottla.errors import AuthenticationError, ErrorCode
 from ottla.testing.broker import EmbeddedBroker
+from tests.kit.scram import ScramClient
 from tests.kit.waiting import wait_until
 from tests.kit.wire import ClosedByBroker, Connection
 
