@@ -32,9 +32,10 @@ def json_load(load: str, builder: Any, name: str) -> Any:
 
 
 def avro_load(load: str, builder: Any, name: str, *, has_codec: bool) -> None:
-    """Add a typed load, as the tutorial writes it. Without the codec, pydantic validates the same two dicts in turn."""
+    """Add a typed load, as the tutorial writes it. Without the codec, two constant dicts become instances."""
     from orders import LargeOrder, Order  # type: ignore[import-not-found]  # this file runs as a script
 
+    from ottla._schemas.models import Model
     from ottla.client import serializers
     from ottla.streams import serdes
 
@@ -42,8 +43,8 @@ def avro_load(load: str, builder: Any, name: str, *, has_codec: bool) -> None:
     orders, large_orders = serializers.avro(url, Order), serializers.avro(url, LargeOrder)
     if not has_codec:
         rows = cycle([{"id": 1, "item": "a", "amount": amount, "price": 0.25, "country": "b"} for amount in (1, 999)])
-        validate = Order.__pydantic_validator__.validate_python
-        orders = large_orders = serdes.Serde(lambda _: b"about twenty bytes..", lambda _: validate(next(rows)))
+        instances = map(Model(Order).from_plain, map(dict.copy, rows))
+        orders = large_orders = serdes.Serde(lambda _: b"about twenty bytes..", partial(next, instances))
     stream = builder.stream(f"{name}-in", value_serde=orders)
     if load == "avro":
         large = stream.filter(lambda _, order: order.amount >= 500)

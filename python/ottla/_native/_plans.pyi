@@ -39,3 +39,29 @@ class PlanWriter:
 
     def __call__(self, value: Any, /) -> bytes:
         """Encode a value, or raise a `ValueError` that names the field. It holds the GIL."""
+
+@final
+class SchemaReader:
+    """Deserializes data that begins with the id of its schema.
+
+    `find` returns for some data its prefix, the function that decodes it from an index on, and the one that converts
+    the result, if any. It is called whenever the data lacks the last prefix.
+    """
+
+    def __new__(
+        cls, find: Callable[[bytes], tuple[bytes, Callable[[bytes, int], Any], Callable[[Any], Any] | None]]
+    ) -> SchemaReader: ...
+    def __call__(self, data: bytes, /) -> Any: ...
+
+@final
+class InstanceBuilder:
+    """Creates an instance from a dict, which the instance may keep. `style` is `pydantic`, `dataclass` or `struct`.
+
+    `fields` has each field's interned name, its type, and whether it may be `None`. A value that is not a dict with
+    exactly these keys and types, in this order, goes to `validate`.
+    """
+
+    def __new__(
+        cls, kind: type, style: str, fields: Sequence[tuple[Any, ...]], validate: Callable[[Any], Any]
+    ) -> InstanceBuilder: ...
+    def __call__(self, value: Any, /) -> Any: ...

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import dataclasses
 import datetime
 import decimal
 import json
 import re
+import sys
 import uuid
 from collections.abc import Callable, Collection, Sequence
 from functools import cached_property, partial
@@ -15,6 +17,7 @@ from typing import Any, Final
 import msgspec
 from msgspec import inspect
 
+from ottla._native import InstanceBuilder
 from ottla._schemas.json_types import type_of_json_schema
 from ottla._schemas.pydantic_models import PydanticType
 from ottla._schemas.types import Type
@@ -24,6 +27,7 @@ OBJECT: Final = "ottla.object"
 """The `connect_name` of a `timedelta` and of a `dict[str, Any]` in `Model.type`, whose kinds do not show them."""
 _DIALECT: Final = "https://json-schema.org/draft/2020-12/schema"
 _NATIVE: Final = (bytes, datetime.datetime, datetime.date, datetime.time, decimal.Decimal, uuid.UUID)
+_SCALARS: Final = (bool, int, float, str, bytes, datetime.datetime, datetime.date, uuid.UUID)
 Attributes = dict[str, str | tuple[Any]]
 """For each field of a class, by the name that it is written with: its attribute, or a tuple with its constant value."""
 
@@ -35,7 +39,7 @@ class Model:
         name: The name of the class.
         is_direct: A codec may take the values from the attributes of an instance. Otherwise, `prepare` dumps it.
         plain: Converts an object that a codec does not know to dicts, lists and scalars.
-        from_plain: Validates dicts, lists and scalars, and converts them to an instance.
+        from_plain: Validates dicts, lists and scalars, and converts them to an instance, which may keep them.
         to_json: Writes an instance as JSON. `from_json` validates and reads it.
 
     Raises:
@@ -58,13 +62,16 @@ class Model:
             for info in parts.values():
                 if isinstance(info, inspect.StructType | inspect.DataclassType):
                     self._classes[getattr(info.cls, "__origin__", info.cls)] = _attributes(info)
-            self.from_plain = _converter(kind, has_maps=any(hasattr(info, "key_type") for info in parts.values()))
+            convert = _converter(kind, has_maps=any(hasattr(info, "key_type") for info in parts.values()))
+            style = "dataclass" if dataclasses.is_dataclass(kind) else "struct"
+            self.from_plain = _builder(kind, style, _scalar_fields(kind), convert)
             self.to_json, self.from_json = msgspec.json.Encoder().encode, msgspec.json.Decoder(kind).decode
             return
         self._document, self._classes = own.json_schema(), own.classes()
         validate, to_json = own.validator.validate_python, own.serializer.to_json
         self.plain = partial(self.plain, enc_hook=import_module("pydantic_core").to_jsonable_python)
-        self.from_plain = partial(validate, strict=False) if own.is_strict else validate  # a keyword costs 10 %
+        validate = partial(validate, strict=False) if own.is_strict else validate  # a keyword costs 10 %
+        self.from_plain = _builder(kind, "pydantic", own.scalar_fields(), validate)
         self.from_json = own.validator.validate_json
         self.to_json = lambda value: to_json(value, by_alias=True, warnings="error")
 
@@ -145,6 +152,31 @@ class Model:
             if "properties" in node:
                 node.setdefault("additionalProperties", False)
         return json.dumps({"$schema": _DIALECT} | root | ({"$defs": definitions} if definitions else {}))
+
+
+def _builder(
+    kind: Any, style: str, fields: list[tuple[str, type | None, bool]] | None, validate: Callable[[Any], Any]
+) -> Callable[[Any], Any]:
+    """Skip the validation of a flat class whose values have their types already. It costs as much as decoding them."""
+    if fields is None or any(type_ is None for _, type_, _ in fields) or getattr(kind, "__abstractmethods__", None):
+        return validate
+    if style != "struct" and (kind.__new__ is not object.__new__ or hasattr(kind, "__del__")):
+        return validate
+    return InstanceBuilder(kind, style, [(sys.intern(name), *rest) for name, *rest in fields], validate)
+
+
+def _scalar_fields(kind: Any) -> list[tuple[str, type | None, bool]] | None:
+    """Like `PydanticType.scalar_fields`, for a dataclass or a `Struct`."""
+    info: Any = inspect.type_info(kind)
+    is_struct = type(kind) is type(msgspec.Struct) and not (info.array_like or info.tag_field)
+    if not (is_struct or (dataclasses.is_dataclass(kind) and isinstance(kind, type))) or hasattr(kind, "__post_init__"):
+        return None
+    found = []
+    for field in info.fields:
+        alike = ((t, optional) for t in _SCALARS for optional in (False, True) if field.encode_name == field.name)
+        same = (pair for pair in alike if inspect.type_info(pair[0] | None if pair[1] else pair[0]) == field.type)
+        found.append((field.name, *next(same, (None, False))))
+    return found
 
 
 def _converter(kind: Any, *, has_maps: bool) -> Callable[[Any], Any]:

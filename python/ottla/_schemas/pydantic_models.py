@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from datetime import date, datetime
 from importlib import import_module
 from typing import Any, Final
+from uuid import UUID
 
 _OPAQUE: Final = frozenset(("default", "metadata", "expected", "members"))
 """The keys of a core schema that hold the user's values."""
@@ -13,6 +15,15 @@ _CUSTOM: Final = (
     "polymorphic_serialization",
 )  # fmt: skip
 _WITH_FIELDS: Final = ("model-fields", "dataclass-args", "typed-dict")
+
+_SCALARS: Final = {kind.__name__.lower(): kind for kind in (int, float, bool, str, bytes, date, datetime, UUID)}
+_INERT: Final = frozenset((
+    "type", "cls", "schema", "config", "ref", "metadata", "fields", "model_name", "computed_fields", "title", "frozen",
+    "strict", "default", "default_factory", "microseconds_precision", "validate_by_name", "validate_by_alias",
+    "from_attributes", "extra_behavior", "extra_fields_behavior",
+))  # fmt: skip
+"""The keys of a core schema that neither reject nor change a value which has exactly its field's type."""
+_SLOTS: Final = {"__dict__", "__pydantic_fields_set__", "__pydantic_extra__", "__pydantic_private__"}
 
 
 def _copied(node: Any) -> Any:
@@ -97,6 +108,21 @@ class PydanticType:
                 owners = (one for one in _nodes(node["schema"]) if one.get("type") in _WITH_FIELDS)
                 own: dict[str, Any] = next(owners, {"fields": {}})
                 found[node["cls"]] = {f.get("serialization_alias") or name: name for name, f in _fields(own).items()}
+        return found
+
+    def scalar_fields(self) -> list[tuple[str, type | None, bool]] | None:
+        """Return each field's name, scalar type and whether it is optional, if validation checks only those."""
+        root, base = self._nodes[0], import_module("pydantic").BaseModel
+        keys = {key for node in self._nodes for key, one in node.items() if one is not False or key == "allow_inf_nan"}
+        has_plugins = type(self.validator).__name__ != "SchemaValidator"
+        is_model = root["type"] == "model" and root["schema"]["type"] == "model-fields"
+        if not (is_model and self.is_plain and keys <= _INERT and set(base.__slots__) == _SLOTS) or has_plugins:
+            return None
+        found: list[tuple[str, type | None, bool]] = []
+        for name, field in root["schema"]["fields"].items():
+            *wrappers, kind = (node["type"] for node in _nodes(field["schema"]) if "type" in node)
+            is_scalar = set(wrappers) <= {"default", "nullable"}
+            found.append((name, _SCALARS.get(kind) if is_scalar else None, "nullable" in wrappers))
         return found
 
     def json_schema(self) -> dict[str, Any]:

@@ -9,6 +9,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, TypeVar
 
+from ottla._native import SchemaReader
 from ottla._schemas.adapters import adapter_of
 from ottla._schemas.codec import Codec, Write
 from ottla._schemas.framing import SchemaId, split_id, taking_ids, with_id
@@ -29,6 +30,12 @@ Register = Callable[[str], int]
 """Returns the id of the serde's schema in a subject. Blocking."""
 
 
+class ForTopic:
+    """Calls the function in its slot, without a Python frame of its own."""
+
+    __slots__ = ("__call__",)
+
+
 class Serializer:
     """Writes with one schema. Its subject is given, or follows from the topic, or else is the name of the class."""
 
@@ -46,6 +53,17 @@ class Serializer:
     def for_topic(self, default_subject: str, value: Any) -> bytes:
         """Serialize for a producer or a sink, which passes `TOPIC-key` or `TOPIC-value`."""
         return (self._writers.get(default_subject) or self._to(default_subject))(value)
+
+    def bound_to(self, default_subject: str) -> Write:
+        """Return `for_topic` for one topic."""
+        bound: Any = ForTopic()
+
+        def first(value: Any) -> bytes:
+            bound.__call__ = write = self._to(default_subject)
+            return write(value)
+
+        bound.__call__ = first
+        return bound  # type: ignore[no-any-return]
 
     def _to(self, default_subject: str) -> Write:
         subject = self.subject or default_subject
@@ -73,11 +91,13 @@ def _kept(cache: dict[Any, F], key: Any, function: F) -> F:
 
 def _deserializer(schemas: Schemas, reader: Reader) -> Deserialize:
     """Return a function that finds the reader for data by its prefix: the id, and the position of a message type."""
-    readers: dict[bytes, tuple[Any, Any, int]] = {}
+    readers: dict[bytes, tuple[bytes, *Steps]] = {}
     size = 5  # of the last prefix. It is only a guess, and no prefix begins with another one
 
-    def find(data: bytes) -> tuple[Any, Any, int]:
+    def find(data: bytes) -> tuple[bytes, *Steps]:
         nonlocal size
+        if known := readers.get(data[:size]):
+            return known
         schema_id, payload = split_id(data)
         path, start = tuple[int, ...](), len(data) - len(payload)
         if schemas.codec(schema_id).format == "PROTOBUF":
@@ -85,14 +105,10 @@ def _deserializer(schemas: Schemas, reader: Reader) -> Deserialize:
 
             path, length = read_indexes(payload)
             start += length
-        size = start
-        return readers.get(data[:start]) or _kept(readers, data[:start], (*reader(schema_id, path), start))
+        size, prefix = start, data[:start]
+        return readers.get(prefix) or _kept(readers, prefix, (prefix, *reader(schema_id, path)))
 
-    def deserialize(data: bytes) -> Any:  # the only Python frame for most records
-        read, convert, start = readers.get(data[:size]) or find(data)
-        return read(data, start) if convert is None else convert(read(data, start))
-
-    return taking_ids(deserialize)
+    return taking_ids(SchemaReader(find))
 
 
 def is_class(schema: Any) -> bool:

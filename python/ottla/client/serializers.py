@@ -13,7 +13,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
-from functools import partial
 from importlib import import_module
 from typing import TYPE_CHECKING, Any, Generic, Literal, TypeVar, overload
 
@@ -46,8 +45,8 @@ class Serde(Generic[T]):
 
     def serializer_for(self, topic: str | None, *, is_key: bool = False) -> Callable[[T], bytes]:
         """Return `serialize` for a topic's values or keys. A registry serde derives its default subject from that."""
-        for_topic = getattr(self.serialize, "for_topic", None)
-        return partial(for_topic, subject_for(topic, is_key=is_key)) if for_topic and topic else self.serialize
+        bound_to = getattr(self.serialize, "bound_to", None)
+        return bound_to(subject_for(topic, is_key=is_key)) if bound_to and topic else self.serialize
 
     async def serialize_async(self, value: T) -> bytes:
         """Like `serialize`, but wait for a schema registry without blocking the event loop, as the producer does."""

@@ -42,7 +42,7 @@ mod _native {
     use pyo3::types::PyDict;
 
     #[pymodule_export]
-    use crate::codec::{PlanReader, PlanWriter};
+    use crate::codec::{InstanceBuilder, PlanReader, PlanWriter, SchemaReader};
     #[pymodule_export]
     use crate::commits::CommitGate;
     #[pymodule_export]

@@ -2,10 +2,11 @@
 
 use ottla_codec::calendar::Date;
 use ottla_codec::{Atom, Build, fail};
+use pyo3::intern;
 use pyo3::prelude::*;
 use pyo3::types::{PyBool, PyBytes, PyDict, PyFloat, PyInt, PyList, PyString};
-use pyo3::{ffi, intern};
 
+use super::reading::set_attribute;
 use super::{Cause, Library, Object, Outcome, raised};
 use crate::streams::serdes::call;
 
@@ -52,13 +53,8 @@ impl<'py> Objects<'py> {
             call(library.new_object.bind(py), [library.uuid.bind(py)])?,
             number.into_pyobject(py)?,
         );
-        let safety = library.uuid_safety.bind(py);
-        for (name, value) in [(intern!(py, "int"), number.as_any()), (intern!(py, "is_safe"), safety)] {
-            // SAFETY: all three are live objects, and the call takes no reference from them.
-            if unsafe { ffi::PyObject_GenericSetAttr(made.as_ptr(), name.as_ptr(), value.as_ptr()) } != 0 {
-                return Err(PyErr::fetch(py));
-            }
-        }
+        set_attribute(&made, intern!(py, "int"), &number)?;
+        set_attribute(&made, intern!(py, "is_safe"), library.uuid_safety.bind(py))?;
         Ok(made)
     }
 

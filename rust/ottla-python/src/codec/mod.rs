@@ -4,6 +4,7 @@ mod avro;
 mod build;
 mod inspect;
 mod protobuf;
+mod reading;
 
 use ottla_codec::{Encoding, Fault, Kind, Node, Part, Problem, Shape, is_valid};
 use pyo3::exceptions::{PyException, PyValueError};
@@ -12,6 +13,7 @@ use pyo3::sync::PyOnceLock;
 use pyo3::types::{PyBytes, PyString};
 use pyo3::{PyTraverseError, PyVisit};
 
+pub use self::reading::{InstanceBuilder, SchemaReader};
 use crate::streams::serdes::call;
 
 type Object = Py<PyAny>;
@@ -77,11 +79,10 @@ fn named<T: Copy + std::fmt::Debug>(name: &Bound<'_, PyAny>, choices: &[T]) -> P
 
 fn part(given: &Bound<'_, PyAny>, unset: &Object) -> PyResult<Part<Object>> {
     use Shape::{Entries, One, Optional, Packed, Repeated, Skipped};
-    let name = given.getattr("name")?;
-    let label = name.extract::<String>()?;
+    let label = given.getattr("name")?.extract::<String>()?;
     Ok(Part {
         node: given.getattr("node")?.extract()?,
-        name: name.cast_into::<PyString>()?.into_any().unbind(),
+        name: PyString::intern(given.py(), &label).into_any().unbind(),
         label,
         shape: named(
             &given.getattr("shape")?,
@@ -173,6 +174,19 @@ impl Plan {
 #[pyclass(frozen, module = "ottla._native")]
 pub struct PlanReader(Plan);
 
+impl PlanReader {
+    #[inline]
+    fn read<'py>(&self, py: Python<'py>, data: &[u8]) -> PyResult<Bound<'py, PyAny>> {
+        let (plan, build) = (&self.0, build::Objects(py, self.0.library));
+        let read = if plan.is_avro {
+            ottla_codec::avro::read
+        } else {
+            ottla_codec::protobuf::read
+        };
+        read(&plan.nodes, &build, data).map_err(|fault| plan.error(py, "the bytes do not match their", *fault))
+    }
+}
+
 #[pymethods]
 impl PlanReader {
     #[new]
@@ -183,20 +197,11 @@ impl PlanReader {
 
     #[pyo3(signature = (data, start = 0, /))]
     fn __call__<'py>(&self, data: &Bound<'py, PyAny>, start: usize) -> PyResult<Bound<'py, PyAny>> {
-        let (py, plan) = (data.py(), &self.0);
+        let py = data.py();
         let Ok(data) = data.cast::<PyBytes>() else {
             return self.__call__(PyBytes::new(py, &data.extract::<Vec<u8>>()?).as_any(), start);
         };
-        let (data, build) = (
-            data.as_bytes().get(start..).unwrap_or_default(),
-            build::Objects(py, plan.library),
-        );
-        let read = if plan.is_avro {
-            ottla_codec::avro::read
-        } else {
-            ottla_codec::protobuf::read
-        };
-        read(&plan.nodes, &build, data).map_err(|fault| plan.error(py, "the bytes do not match their", *fault))
+        self.read(py, data.as_bytes().get(start..).unwrap_or_default())
     }
 
     #[allow(clippy::needless_pass_by_value)] // PyO3 requires this signature
@@ -212,6 +217,29 @@ pub struct PlanWriter {
     is_strict: bool,
     prepare: Option<Object>,
     prepared: Option<Object>,
+}
+
+impl PlanWriter {
+    /// `out` is scratch space.
+    #[inline]
+    pub fn write<'py>(&self, mut value: Bound<'py, PyAny>, out: &mut Vec<u8>) -> PyResult<Bound<'py, PyAny>> {
+        let (py, plan) = (value.py(), &self.plan);
+        if let Some(prepare) = &self.prepare
+            && !self
+                .prepared
+                .as_ref()
+                .is_some_and(|class| inspect::is_exactly(&value, class))
+        {
+            value = call(prepare.bind(py), [&value])?;
+        }
+        out.clear();
+        out.extend_from_slice(&self.prefix);
+        let write = if plan.is_avro { avro::write } else { protobuf::write };
+        match write(plan, &value, self.is_strict, out) {
+            Ok(()) => Ok(PyBytes::new(py, out).into_any()),
+            Err(fault) => Err(plan.error(py, "the value does not match its", *fault)),
+        }
+    }
 }
 
 #[pymethods]
@@ -239,23 +267,8 @@ impl PlanWriter {
     }
 
     #[pyo3(signature = (value, /))]
-    fn __call__<'py>(&self, mut value: Bound<'py, PyAny>) -> PyResult<Bound<'py, PyBytes>> {
-        let (py, plan) = (value.py(), &self.plan);
-        if let Some(prepare) = &self.prepare
-            && !self
-                .prepared
-                .as_ref()
-                .is_some_and(|class| inspect::is_exactly(&value, class))
-        {
-            value = call(prepare.bind(py), [&value])?;
-        }
-        let mut out = Vec::with_capacity(512);
-        out.extend_from_slice(&self.prefix);
-        let write = if plan.is_avro { avro::write } else { protobuf::write };
-        match write(plan, &value, self.is_strict, &mut out) {
-            Ok(()) => Ok(PyBytes::new(py, &out)),
-            Err(fault) => Err(plan.error(py, "the value does not match its", *fault)),
-        }
+    fn __call__<'py>(&self, value: Bound<'py, PyAny>) -> PyResult<Bound<'py, PyAny>> {
+        self.write(value, &mut Vec::with_capacity(512))
     }
 
     #[allow(clippy::needless_pass_by_value)] // PyO3 requires this signature

@@ -4,12 +4,13 @@
 //! for that memory took most of an aggregation's time.
 
 use std::hash::{BuildHasher, RandomState};
+use std::io::Write;
 
 use hashbrown::HashTable;
 use pyo3::exceptions::PyKeyError;
 use pyo3::intern;
 use pyo3::prelude::*;
-use pyo3::types::{PyBytes, PyInt, PyIterator, PyList, PyTuple};
+use pyo3::types::{PyBytes, PyInt, PyIterator, PyList, PyString, PyTuple};
 use smallvec::SmallVec;
 
 use super::serdes::{Serializer, bytes_or_none, call};
@@ -274,12 +275,13 @@ impl<'py> Aggregation<'py> {
 
     /// Copies the stored value of a key to `stored`, which stays empty if there is none.
     #[inline]
-    fn load(&self, hash: u64, key: Key<'_>, data: &Bound<'py, PyAny>, stored: &mut Vec<u8>) -> PyResult<()> {
+    fn load(&self, hash: u64, key: Key<'_>, stored: &mut Vec<u8>) -> PyResult<()> {
         stored.clear();
         if let Some(entry) = self.entries.try_borrow()?.find(hash, key) {
             stored.extend_from_slice(entry.value().unwrap_or_default());
             return Ok(());
         }
+        let data = &bytes_or_none(self.get.py(), Some(key.0));
         let found = match key.1 {
             Some(start) => call(&self.get, [data, PyInt::new(data.py(), start).as_any()])?,
             None => call(&self.get, [data])?,
@@ -308,10 +310,16 @@ pub fn aggregate<'py>(how: Aggregation<'py>, records: &Bound<'py, PyAny>) -> PyR
             how.reject.call1(&record)?;
             continue;
         }
-        let data = write_key.write(&key, &mut scratch)?;
-        let cache_key = Key(data.cast::<PyBytes>()?.as_bytes(), start);
+        let (data, text) = (&mut None, key.cast_exact::<PyString>());
+        let bytes = match (&write_key, &text) {
+            (Serializer::Text(_), Ok(text)) => text.to_str()?.as_bytes(),
+            _ => data
+                .insert(write_key.write(&key, &mut scratch)?.cast_into::<PyBytes>()?)
+                .as_bytes(),
+        };
+        let cache_key = Key(bytes, start);
         let hash = hasher.hash_one(cache_key);
-        how.load(hash, cache_key, &data, &mut stored)?;
+        how.load(hash, cache_key, &mut stored)?;
         let (old, time) = match stored.split_first_chunk::<TIME_BYTES>() {
             Some((time, old)) => (how.read(old)?, timestamp.max(i64::from_be_bytes(*time))),
             None => (how.initializer.call0()?, timestamp),
@@ -319,11 +327,15 @@ pub fn aggregate<'py>(how: Aggregation<'py>, records: &Bound<'py, PyAny>) -> PyR
         let new = call(&how.aggregator, [&key, &value, &old])?;
         stored.clear();
         stored.extend_from_slice(&time.to_be_bytes());
-        if how.is_long
+        if (how.is_long || how.is_json)
             && new.is_exact_instance_of::<PyInt>()
             && let Ok(number) = new.extract::<i64>()
         {
-            stored.extend_from_slice(&number.to_be_bytes());
+            if how.is_long {
+                stored.extend_from_slice(&number.to_be_bytes());
+            } else {
+                write!(stored, "{number}")?;
+            }
         } else if !new.is_none() {
             let content = write.write(&new, &mut scratch)?;
             let content = blob(&content, "value")?.map_or_else(|| content.cast::<PyBytes>().cloned(), Ok)?;

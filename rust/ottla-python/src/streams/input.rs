@@ -3,11 +3,13 @@
 use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
 
 use ottla_record::records::Record;
 use pyo3::exceptions::{PyException, PyIndexError};
 use pyo3::intern;
 use pyo3::prelude::*;
+use pyo3::sync::PyOnceLock;
 use pyo3::types::{PyString, PyTuple};
 
 use super::serdes::{Deserializer, bytes_or_none};
@@ -188,6 +190,34 @@ impl SourceRecords {
     }
 }
 
+/// The end of a time slice.
+enum Deadline {
+    /// On `time.monotonic`, which needs no call into Python.
+    Monotonic(Instant),
+    Clock(Py<PyAny>, f64),
+}
+
+impl Deadline {
+    fn new(clock: Bound<'_, PyAny>, until: f64) -> PyResult<Self> {
+        static MONOTONIC: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
+        if clock.is(MONOTONIC.import(clock.py(), "time", "monotonic")?)
+            && let Ok(left) = Duration::try_from_secs_f64(until - clock.call0()?.extract::<f64>()?)
+            && let Some(end) = Instant::now().checked_add(left)
+        {
+            return Ok(Self::Monotonic(end));
+        }
+        Ok(Self::Clock(clock.unbind(), until))
+    }
+
+    #[inline]
+    fn has_passed(&self, py: Python<'_>) -> PyResult<bool> {
+        Ok(match self {
+            Self::Monotonic(end) => Instant::now() > *end,
+            Self::Clock(clock, until) => clock.bind(py).call0()?.extract::<f64>()? > *until,
+        })
+    }
+}
+
 #[pyclass(module = "ottla._native")]
 pub struct SourceRun {
     queue: Py<SourceRecords>,
@@ -197,8 +227,7 @@ pub struct SourceRun {
     head: Option<Py<PyTuple>>,
     current: Part,
     left: usize,
-    clock: Py<PyAny>,
-    until: f64,
+    deadline: Deadline,
     #[pyo3(get)]
     time: i64,
 }
@@ -246,7 +275,7 @@ impl SourceRun {
         read_key: Bound<'py, PyAny>,
         read_value: Bound<'py, PyAny>,
         limit: usize,
-        deadline: (Py<PyAny>, f64),
+        deadline: (Bound<'py, PyAny>, f64),
     ) -> PyResult<Self> {
         let (py, (key, value, time, source)) = (read_key.py(), head);
         let head = (key, value, time, source.getattr(intern!(py, "headers"))?);
@@ -257,8 +286,7 @@ impl SourceRun {
             head: Some(head.into_pyobject(py)?.unbind()),
             current: Part::Object(source.unbind()),
             left: limit.saturating_sub(1),
-            clock: deadline.0,
-            until: deadline.1,
+            deadline: Deadline::new(deadline.0, deadline.1)?,
             time,
         })
     }
@@ -272,7 +300,7 @@ impl SourceRun {
             return Ok(Some(head.into_bound(py)));
         }
         let left = std::mem::take(&mut self.left);
-        if left == 0 || self.clock.bind(py).call0()?.extract::<f64>()? > self.until {
+        if left == 0 || self.deadline.has_passed(py)? {
             return Ok(None);
         }
         let Some(part) = self.queue.get().pop() else {

@@ -1,9 +1,10 @@
-//! Calls the functions of serdes. The built-in ones for text and JSON need no call.
+//! Calls the functions of serdes. The built-in ones for text, JSON and schemas need no call.
 
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyString};
 use pyo3::{ffi, intern};
 
+use crate::codec::{PlanWriter, SchemaReader};
 use crate::json::JsonEncoder;
 
 /// Calls a function with up to three arguments. In the stable ABI of Python 3.11, `call1` creates a tuple for them.
@@ -33,6 +34,7 @@ pub fn bytes_or_none<'py>(py: Python<'py>, data: Option<&[u8]>) -> Bound<'py, Py
 pub enum Serializer<'a, 'py> {
     Text(&'a Bound<'py, PyAny>),
     Json(&'a JsonEncoder),
+    Plan(Bound<'py, PlanWriter>),
     Other(&'a Bound<'py, PyAny>),
 }
 
@@ -42,7 +44,11 @@ impl<'a, 'py> Serializer<'a, 'py> {
         Ok(match function.cast_exact::<JsonEncoder>() {
             Ok(encoder) => Self::Json(encoder.get()),
             _ if function.is(py.get_type::<PyString>().getattr(intern!(py, "encode"))?) => Self::Text(function),
-            _ => Self::Other(function),
+            // A registry serde's `ForTopic` has its writer there, once it has found one.
+            _ => match function.getattr(intern!(py, "__call__")).map(Bound::cast_into_exact) {
+                Ok(Ok(writer)) => Self::Plan(writer),
+                _ => Self::Other(function),
+            },
         })
     }
 
@@ -53,6 +59,7 @@ impl<'a, 'py> Serializer<'a, 'py> {
                 Ok(object.cast_exact::<PyString>()?.encode_utf8()?.into_any())
             }
             Self::Json(encoder) => encoder.encode(object, scratch),
+            Self::Plan(writer) => writer.get().write(object.clone(), scratch),
             Self::Text(function) | Self::Other(function) => call(function, [object]),
         }
     }
@@ -63,6 +70,7 @@ pub struct Deserializer {
     function: Py<PyAny>,
     /// Whether it is `bytes.decode`, which needs no intermediate object.
     is_text: bool,
+    schemas: Option<Py<SchemaReader>>,
 }
 
 impl Deserializer {
@@ -70,14 +78,16 @@ impl Deserializer {
         let py = function.py();
         Ok(Self {
             is_text: function.is(py.get_type::<PyBytes>().getattr(intern!(py, "decode"))?),
+            schemas: function.cast_exact().ok().cloned().map(Bound::unbind),
             function: function.unbind(),
         })
     }
 
     #[inline]
     pub fn read<'py>(&self, py: Python<'py>, data: Option<&[u8]>) -> PyResult<Bound<'py, PyAny>> {
-        match data {
-            Some(data) if self.is_text => Ok(PyString::from_bytes(py, data)?.into_any()),
+        match (data, &self.schemas) {
+            (Some(data), _) if self.is_text => Ok(PyString::from_bytes(py, data)?.into_any()),
+            (Some(data), Some(reader)) => reader.get().read(py, data),
             _ => self.read_object(bytes_or_none(py, data)),
         }
     }
