@@ -42,6 +42,15 @@ def tiering_epoch(overrides: Mapping[str, str]) -> int:
     return int(overrides.get(TIERING_EPOCH, 0))
 
 
+def check_stored(overrides: Mapping[str, str]) -> None:
+    """Raise `InvalidConfig` if a topic's settings from a bucket do not say how it is stored."""
+    for name in (TIERED, DISKLESS, BACKUP):
+        _is_set(name, overrides)
+    for name in TIERING_STATE:
+        if not overrides.get(name, "0").isdecimal():
+            raise InvalidConfig(f"{name} is {overrides[name][:100]!r}, which is not a number")
+
+
 def is_leaving(overrides: Mapping[str, str]) -> bool:
     """Return whether tiering was turned off, and the replicas have not all confirmed that they can do without it."""
     return tiering_changes(overrides) > tiering_epoch(overrides) and not _is_set(TIERED, overrides)

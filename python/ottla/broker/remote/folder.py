@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import uuid
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import AsyncExitStack
 from functools import partial
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, TypeAlias
 
 import trio
 from msgspec.structs import replace
@@ -15,10 +15,10 @@ from ottla._native import RemoteChunk, RemoteUpload
 from ottla._objects.buffers import BUFFER_BYTES, take_buffer
 from ottla._objects.store import ObjectMissing, StoreError
 from ottla.broker.clock import wall_ms
-from ottla.broker.remote.bucket import Bucket, RateLimit, concurrently
+from ottla.broker.config.bucket import check_stored
+from ottla.broker.remote.bucket import Bucket, concurrently
 from ottla.broker.remote.core.layout import MANIFEST, claim_of, partition_folder, seal, unseal
 from ottla.broker.remote.core.manifest import PAGE_ROWS, Aborted, Arrival, Chunk, Footer, Manifest, Row, describe_object
-from ottla.broker.remote.core.policy import SMALL_BYTES
 from ottla.broker.threads import in_thread
 
 OBJECT_BYTES: Final = 32 << 20
@@ -26,7 +26,14 @@ OBJECT_BYTES: Final = 32 << 20
 FOOTERS_MAX: Final = 16
 """Footers that are cached per partition."""
 
-_decode_manifest: Final[Callable[[memoryview], Manifest]] = partial(unseal, Manifest)
+Pace: TypeAlias = Callable[[int], Awaitable[int]]
+"""Given the size of the next object, waits for a rate limit. Returns the size that it allows, or 0 to stop early."""
+
+
+def _decode_manifest(content: memoryview) -> Manifest:
+    manifest = unseal(Manifest, content)
+    check_stored(manifest.config)
+    return manifest
 
 
 class Built(NamedTuple):
@@ -144,7 +151,7 @@ class Folder:
         slots: trio.Semaphore,
         count_max: int | None = None,
         *,
-        limit: RateLimit | None = None,
+        pace: Pace | None = None,
         aborted: Sequence[Aborted] | None = None,
     ) -> list[tuple[Row, list[tuple[int, int]]]]:
         """Write an upload's batches, or the first `count_max` objects. Return each row with its leader epochs.
@@ -164,10 +171,9 @@ class Folder:
                     async with reading:
                         is_read = is_read or len(written) == count_max or not upload.left_bytes()
                         made, bytes_max = None, OBJECT_BYTES
-                        if not is_read:
-                            if limit is not None:  # without a slot, for which a takeover may be waiting
-                                bytes_max = min(bytes_max, max(limit.rate(), 2 * SMALL_BYTES))
-                                await limit.take(min(bytes_max, upload.left_bytes()))
+                        if not is_read and pace is not None:  # without a slot, for which a takeover may be waiting
+                            bytes_max = await pace(min(bytes_max, upload.left_bytes()))
+                        if not is_read and bytes_max:
                             await slot.enter_async_context(slots)
                             made = await in_thread(partial(next_object, upload, bytes_max, aborted))
                         if made is None:
@@ -191,10 +197,10 @@ class Folder:
         upload: RemoteUpload,
         slots: trio.Semaphore,
         count_max: int | None = None,
-        limit: RateLimit | None = None,
+        pace: Pace | None = None,
     ) -> Manifest:
         """Upload the batches that continue `manifest`, and return the manifest that names them, unwritten."""
-        written = await self.put_objects(upload, manifest.end_offset, manifest.claim, slots, count_max, limit=limit)
+        written = await self.put_objects(upload, manifest.end_offset, manifest.claim, slots, count_max, pace=pace)
         if not written:
             return manifest
         for row, epochs in written:

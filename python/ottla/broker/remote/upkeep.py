@@ -16,6 +16,7 @@ from msgspec.structs import replace
 
 from ottla._common.backoff import backoff
 from ottla._common.topics import is_internal
+from ottla._config.definition import LONG_MAX
 from ottla._native import RemoteStatus
 from ottla._objects.store import StoreError
 from ottla.broker.clock import wall_ms
@@ -53,10 +54,13 @@ class Upkeep:
         self._may_rewrite = trio.Event()
         self._rewritten: Rewritten | None = None
         """New objects that the next manifest will name."""
+        self._wanted_bytes = 0
+        """The size of the object for which the copy limit is being awaited, or has been."""
+        self._is_wanted, self._is_allowed = trio.Event(), trio.Event()
 
     async def run(self) -> None:
         """Work until cancelled. Raises `Conflict` if another writer has replaced the manifest."""
-        await concurrently(lambda work: work(), (self._keep_maintaining, self._keep_rewriting), 2)
+        await concurrently(lambda work: work(), (self._keep_maintaining, self._keep_rewriting, self._keep_pacing), 3)
 
     async def _date_inherited_tail(self, status: RemoteStatus) -> None:
         """Continue the wait of the records that earlier leaders have not uploaded."""
@@ -140,8 +144,30 @@ class Upkeep:
         if not replica.is_diskless and registration is not None and len(registration.isr) == 1:
             await in_thread(replica.partition.flush)  # after a power failure, this log must not end before the bucket
         upload = await in_thread(partial(replica.remote.upload, manifest.end_offset, end_offset, manifest.producers))
-        limit = None if replica.is_diskless or replica.is_backed_up else context.copy_limit
-        return await self._folder.append(manifest, upload, context.upload_slots, OBJECTS_PER_WRITE, limit)
+        is_exempt = replica.is_diskless or replica.is_backed_up or context.copy_limit.rate() == LONG_MAX
+        pace = None if is_exempt else self._pace
+        return await self._folder.append(manifest, upload, context.upload_slots, OBJECTS_PER_WRITE, pace)
+
+    async def _pace(self, bytes_max: int) -> int:
+        """See `Pace`. The round ends when retention is due, and the next one continues the same wait."""
+        if not self._wanted_bytes:
+            self._wanted_bytes = min(bytes_max, max(self._context.copy_limit.rate(), 2 * policy.SMALL_BYTES))
+            self._is_wanted.set()
+        with trio.move_on_at(self._retention_due_s):
+            await self._is_allowed.wait()
+        if not self._is_allowed.is_set():
+            self._replica.wake()
+            return 0
+        size_bytes, self._wanted_bytes, self._is_allowed = self._wanted_bytes, 0, trio.Event()
+        return size_bytes
+
+    async def _keep_pacing(self) -> None:
+        """Wait in the broker's queue for the copy limit, so that `_pace` does not lose its place there."""
+        while True:
+            await self._is_wanted.wait()
+            self._is_wanted = trio.Event()
+            await self._context.copy_limit.take(self._wanted_bytes)
+            self._is_allowed.set()
 
     def _rows_to_compact(self, manifest: Manifest) -> int:
         is_enabled = self._context.metadata.config.boolean("log.cleaner.enable") and not self._replica.is_leaving

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 from ottla._native import build_batch, decode_batches
+from ottla.broker.config import ResourceType
+from ottla.broker.config.bucket import check_stored
 from ottla.broker.metadata.core.delta import MetadataDelta
 from ottla.broker.metadata.core.image import MetadataImage
 from ottla.broker.metadata.core.records import MalformedRecord, decode_record, encode_record
@@ -23,7 +25,10 @@ def decode_snapshot(content: bytes | memoryview) -> MetadataImage:
         records = [decode_record(record[3] or b"") for record in batches[0].records]
     except MalformedRecord as error:
         raise ValueError(str(error)) from None
-    return MetadataDelta().replay_all(records).image(offset=-1, epoch=-1)
+    image = MetadataDelta().replay_all(records).image(offset=-1, epoch=-1)
+    for name in image.topic_ids:
+        check_stored(image.config(ResourceType.TOPIC, name))
+    return image
 
 
 def restorable_state(image: MetadataImage) -> object:
