@@ -349,8 +349,9 @@ class RemoteRuntime:
             await self._context.is_open.wait()  # just after startup, the bucket may lack all of the metadata
         if not self._context.is_open.is_set():
             return
-        backed_up = [r for r in self.replicas.values() if r.is_backed_up]
-        backed_up = [replica for replica in backed_up if replica.leader_epoch is not None and replica.manifest]
+        backed_up = [r for r in self.replicas.values() if r.is_backed_up and r.leader_epoch is not None]
+        # A new leader accepts records before its claim.
+        backed_up = [r for r in backed_up if r.manifest or (not r.error and r.partition.offsets().high_watermark)]
         for replica in backed_up:
             replica.tail.is_wanted = True
             replica.wake()

@@ -7,15 +7,26 @@ import time
 from pathlib import Path
 
 import pytest
+import trio
 
 import ottla
 from ottla._objects.directory import DirectoryStore
 from ottla._objects.store import Fetched, ObjectMissing
-from ottla.client import NewTopic, TopicPartition
+from ottla.broker.remote.replica import Replica
+from ottla.client import EARLIEST, NewTopic, ResourceType, TopicPartition
 from ottla.client.sync import Producer
 from ottla.offline.restore import dry_run, restore
 from ottla.testing.embedded import BrokerFailed
-from tests.kit.buckets import DISKLESS, TIERED, bucket_settings, newest_snapshot, numbered, produce, wait_offloaded
+from tests.kit.buckets import (
+    DISKLESS,
+    TIERED,
+    bucket_settings,
+    listed,
+    newest_snapshot,
+    numbered,
+    produce,
+    wait_offloaded,
+)
 from tests.kit.commands import Ottla
 from tests.kit.commands import ottla as command  # noqa: F401
 from tests.kit.waiting import wait_until
@@ -167,6 +178,36 @@ def test_why_names_the_rate_limit_that_uploads_wait_for(tmp_path: Path, command:
         produce(broker.bootstrap_servers, broker.create_topic("t", configs=TIERED), [bytes(600)] * 3)
         why = f"{limit} allows 1 B per second".encode()
         wait_until(lambda: why in command("why", "topic", "t", "-b", broker.bootstrap_servers).out)
+
+
+def test_a_shutdown_backs_up_offsets_whose_partition_is_not_claimed_yet(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    settings, claim = bucket_settings(tmp_path, offsets_topic_num_partitions="1"), Replica._claim
+
+    async def late_claim(replica: Replica, epoch: int) -> None:
+        await trio.sleep(0.5)
+        await claim(replica, epoch)
+
+    monkeypatch.setattr(Replica, "_claim", late_claim)
+    with ottla.embedded(settings=settings) as broker:
+        broker.admin.groups.set_offsets("g", {TopicPartition(broker.create_topic(), 0): 0})
+        broker.stop()
+    assert [each.group for each in dry_run(settings["ottla.remote.storage.url"]).by_group] == ["g"]
+
+
+def test_retention_does_not_wait_for_the_copy_limit(tmp_path: Path) -> None:
+    limit = "remote.log.manager.copy.max.bytes.per.second"
+    with ottla.embedded(settings=bucket_settings(tmp_path)) as broker:
+        admin = broker.admin
+        produce(broker.bootstrap_servers, broker.create_topic("t", configs=TIERED), [bytes(600)] * 3)
+        wait_offloaded(admin, "t", 2)
+        admin.configs.alter(ResourceType.BROKER, "", {limit: "1"})
+        produce(broker.bootstrap_servers, "t", [bytes(600)] * 3)
+        admin.configs.alter(ResourceType.TOPIC, "t", {"retention.ms": "1"})
+        wait_until(lambda: listed(admin, "t", EARLIEST) == 2 and not list(tmp_path.glob("topics/*/0/*.log")))
+        admin.configs.alter(ResourceType.BROKER, "", {limit: "1000000"})
+        wait_until(lambda: listed(admin, "t", EARLIEST) == 6)
 
 
 def test_why_counts_the_write_ahead_log_as_in_the_bucket(tmp_path: Path, command: Ottla) -> None:  # noqa: F811
