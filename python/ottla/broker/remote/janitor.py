@@ -282,7 +282,7 @@ class Janitor:
                 await self._bucket.delete(filter(layout.partition_of_manifest, keys))  # before what they name
                 await self._bucket.delete(key for key in keys if not layout.partition_of_manifest(key))
                 self._emptied.add(mark.key)
-            elif mark.key in self._emptied and age_ms > HISTORY_MS:
+            if mark.key in self._emptied and age_ms > HISTORY_MS:
                 await self._bucket.delete([mark.key])
                 self._emptied.remove(mark.key)
         return is_done

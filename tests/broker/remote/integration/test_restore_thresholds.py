@@ -9,11 +9,12 @@ from pathlib import Path
 import pytest
 
 import ottla
+from ottla.broker.remote.core import layout
 from ottla.broker.remote.janitor import HISTORY_MS
 from ottla.client import OffsetAndMetadata, TopicPartition
 from ottla.client.sync import Producer
-from ottla.offline.restore import restore
-from tests.kit.buckets import DISKLESS, TIERED, bucket_settings, newest_snapshot, numbered, wait_offloaded
+from ottla.offline.restore import dry_run, restore
+from tests.kit.buckets import DISKLESS, TIERED, bucket_settings, newest_snapshot, numbered, produce, wait_offloaded
 from tests.kit.thresholds import Limits
 from tests.kit.waiting import wait_until
 
@@ -98,3 +99,24 @@ def test_arrivals_and_compacted_batches_are_deleted_once_no_restore_can_use_them
         broker.start()
         wait_until(lambda: all(path.exists() == (age < 1) for (_, age), path in paths.items()))
     assert sum(path.exists() for path in paths.values()) == 2
+
+
+def test_the_mark_of_a_deleted_topic_goes_after_a_week_and_after_its_objects(tmp_path: Path) -> None:
+    bucket = tmp_path / "bucket"
+    settings = bucket_settings(bucket, ottla_remote_delete_delay_ms="3600000")
+    with ottla.embedded(tmp_path / "data", settings=settings) as broker:
+        for topic in "old", "young", "kept":
+            produce(broker.bootstrap_servers, broker.create_topic(topic, configs=DISKLESS), numbered(2))
+        wait_until(lambda: len(newest_snapshot(bucket).topic_ids) == 3)
+        ids = newest_snapshot(bucket).topic_ids
+        broker.admin.topics.delete(["old", "young"])
+        marks = {age: bucket / layout.tombstone_key(ids[name], 0) for name, age in (("old", 1.01), ("young", 0.99))}
+        wait_until(lambda: len(newest_snapshot(bucket).topic_ids) == 1)
+    assert len(list(bucket.glob("topics/*/0/manifest"))) == 3
+    for age, mark in marks.items():
+        os.utime(mark, (0, time.time() - age * HISTORY_MS / 1000))
+    with ottla.embedded(tmp_path / "data", settings=bucket_settings(bucket)):
+        wait_until(lambda: not marks[1.01].exists() and len(list(bucket.glob("topics/*/0/manifest"))) == 1)
+    assert marks[0.99].exists()
+    assert not list(bucket.glob(f"{layout.topic_folder(ids['old'])}/*/*"))
+    assert dry_run(settings["ottla.remote.storage.url"]).topics == ["kept"]
