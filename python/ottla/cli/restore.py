@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from ottla.cli.options import AsJson
-from ottla.cli.output import print_json, print_rows
+from ottla.cli.output import print_json, print_notice, print_rows
 from ottla.cli.table import printable
 
 if TYPE_CHECKING:
@@ -56,15 +56,16 @@ def restore(
     Example: ottla restore s3://backups/prod --data-dir ./data
     """
     from ottla.offline import restore as restoring
+    from ottla.offline.restore_progress import Progress
 
     logging.getLogger("ottla.broker").addHandler(logging.NullHandler())
     at_ms = None if at is None else _unix_ms(at)
     if is_dry_run:
-        restored = restoring.dry_run(url, data_dir, at_ms=at_ms)
+        restored = restoring.dry_run(url, data_dir, at_ms=at_ms, progress=Progress(print_notice))
     elif data_dir is None:
         raise typer.BadParameter("name the new node's directory with --data-dir, or add --dry-run")
     else:
-        restored = restoring.restore(url, data_dir, node_id=node_id, at_ms=at_ms)
+        restored = restoring.restore(url, data_dir, node_id=node_id, at_ms=at_ms, progress=Progress(print_notice))
     if as_json:
         print_json(asdict(restored))
         return
@@ -120,6 +121,9 @@ def _print_warnings(restored: Restored) -> None:
     }.items():
         if topics:
             print(f"{text}: {', '.join(topics)}.")
+    if restored.default_replication_factor > 1:
+        setting = f"default.replication.factor={restored.default_replication_factor}"
+        print(f"New topics get one replica. After adding brokers, add --set {setting} on every node, as before.")
     if "__consumer_offsets" in restored.incomplete_topics:
         print("A group that has committed since then may have no offsets: check `ottla groups list`.")
     if any(each.storage == "backed up" and not each.loses for each in restored.by_topic):

@@ -20,8 +20,8 @@ from msgspec.structs import replace
 
 from ottla._common.position import RESTORE_EPOCH_STEP
 from ottla._common.private_files import make_private
-from ottla._common.topics import METADATA_PARTITION, TRANSACTION_STATE, is_internal, is_valid_name
-from ottla._native import Quorum, RemoteUpload
+from ottla._common.topics import TRANSACTION_STATE, is_internal, is_valid_name
+from ottla._native import RemoteUpload
 from ottla._objects.probe import probe
 from ottla._objects.store import ObjectMissing, StoreError
 from ottla.broker.clock import wall_ms
@@ -42,7 +42,7 @@ from ottla.broker.config.bucket import (
 )
 from ottla.broker.coordinator.core.partitioning import partition_of
 from ottla.broker.metadata.core.held_records import AccessControlEntryRecord
-from ottla.broker.metadata.core.history import FORK, unused_producer_id
+from ottla.broker.metadata.core.history import FORK, FORK_POINTS, ForkPoint, unused_producer_id, with_fork_point
 from ottla.broker.metadata.core.image import (
     EMPTY_IMAGE,
     ConfigResource,
@@ -50,17 +50,11 @@ from ottla.broker.metadata.core.image import (
     PartitionRegistration,
     TopicImage,
 )
-from ottla.broker.metadata.core.records import encode_record
 from ottla.broker.node import unwrap_error
 from ottla.broker.remote.bucket import Bucket, Conflict, concurrently
 from ottla.broker.remote.core import layout
 from ottla.broker.remote.core.manifest import Arrival, Manifest
-from ottla.broker.remote.core.retention import (
-    BROKER_SETTINGS,
-    SECURED,
-    overrides_to_keep,
-    recorded_settings,
-)
+from ottla.broker.remote.core.retention import BROKER_SETTINGS, REPLICAS, SECURED, overrides_to_keep, recorded_settings
 from ottla.broker.remote.folder import Folder
 from ottla.broker.storage.data_dirs import (
     SECURITY,
@@ -71,7 +65,8 @@ from ottla.broker.storage.data_dirs import (
     write_fork_id,
 )
 from ottla.offline.bucket import StoredPartition, open_bucket, read_folders, read_snapshot
-from ottla.offline.recover_quorum import settle
+from ottla.offline.recover_quorum import write_metadata
+from ottla.offline.restore_progress import Progress
 from ottla.offline.restore_records import (
     At,
     Cut,
@@ -92,7 +87,6 @@ T = TypeVar("T")
 PRODUCER_ID_MARGIN: Final = 1 << 30
 """The old cluster may have used ids that the bucket does not know, and its clients may come back."""
 READ_ATTEMPTS: Final = 5
-RECORDS_PER_BATCH: Final = 1000
 _OF_BUCKET: Final = (TIERED, DISKLESS, *TIERING_STATE)
 _NEED_BUCKET: Final = (
     STORAGE_DEFAULT,
@@ -102,7 +96,9 @@ _NEED_BUCKET: Final = (
 )
 
 
-def restore(url: str, directory: Path, *, node_id: int = 1, at_ms: int | None = None) -> Restored:
+def restore(
+    url: str, directory: Path, *, node_id: int = 1, at_ms: int | None = None, progress: Progress | None = None
+) -> Restored:
     """Fill an empty data directory from a bucket. Blocking.
 
     Args:
@@ -110,6 +106,7 @@ def restore(url: str, directory: Path, *, node_id: int = 1, at_ms: int | None = 
         directory: The new node's data directory.
         node_id: The new node's id.
         at_ms: Restore into a new cluster as of this Unix time. With None, fence the old cluster and take its place.
+        progress: Reports what the restore is doing.
 
     Raises:
         OSError: The directory is not empty, or the store or the disk failed.
@@ -133,19 +130,22 @@ def restore(url: str, directory: Path, *, node_id: int = 1, at_ms: int | None = 
     cluster_id = cluster.cluster_id if at_ms is None else None
     dirs = open_data_dirs([str(directory)], node_id=node_id, metadata_dir=str(directory), cluster_id=cluster_id)
     (directory / UNFINISHED).touch()
-    restored = _run(_restore, bucket, cluster, tag, directory, dirs, at_ms)
+    progress = progress or Progress()
+    restored: Restored = _run(progress.watch, _restore, bucket, cluster, tag, directory, dirs, at_ms, progress)
     if restored.is_secured:
         make_private(directory / SECURITY)  # a node that starts on it without an authorizer logs a warning
     (directory / UNFINISHED).unlink()
     return restored
 
 
-def dry_run(url: str, directory: Path | None = None, *, at_ms: int | None = None) -> Restored:
+def dry_run(
+    url: str, directory: Path | None = None, *, at_ms: int | None = None, progress: Progress | None = None
+) -> Restored:
     """Return what `restore` would bring back and lose, without writing anything. Blocking. Raises the same errors."""
     if directory is not None:
         _check_is_unused(directory)
     bucket, cluster, _ = open_bucket(url)
-    restored = _run(_plan_unfenced, bucket, at_ms, None).restored
+    restored: Restored = _run((progress or Progress()).watch, _plan_unfenced, bucket, at_ms, None).restored
     restored.cluster_id = cluster.cluster_id if at_ms is None else ""
     return restored
 
@@ -164,11 +164,18 @@ def _run(work: Callable[..., Awaitable[T]], *arguments: object) -> T:
 
 
 async def _restore(
-    bucket: Bucket, cluster: layout.Cluster, tag: str, directory: Path, dirs: DataDirs, at_ms: int | None
+    bucket: Bucket,
+    cluster: layout.Cluster,
+    tag: str,
+    directory: Path,
+    dirs: DataDirs,
+    at_ms: int | None,
+    progress: Progress,
 ) -> Restored:
     generation = cluster.generation + 1 if at_ms is None else None
     if generation is not None:
         await _plan_unfenced(bucket, None, None)  # a bucket that cannot be restored must not cost the old cluster too
+        progress.step = "fencing the old cluster and copying the backed-up topics"
         await trio.to_thread.run_sync(probe, bucket.store)
         content = layout.seal(replace(cluster, generation=generation, term=""))
         try:
@@ -180,11 +187,12 @@ async def _restore(
     )
     restored = plan.restored
     restored.cluster_id = dirs.cluster_id
-    _write_metadata(_restored_image(plan, dirs, generation), directory, dirs.node_id)
+    write_metadata(_restored_image(plan, dirs, generation), directory, dirs.node_id)
     write_fork_id(directory, plan.first_producer_id)
     # With a bucket, this run writes snapshots and manifests, from which another restore would take its settings.
     no_cleanup = {} if at_ms is None else {"log.retention.ms": "-1", "log.cleaner.enable": "false"}
     repairs = Repairs(restored, plan.ends(), plan.commits, plan.state.schema_ids)
+    progress.step = "ending transactions and lowering offsets"
     await repair({**restored.broker_settings, **no_cleanup, "log.dirs": str(directory)}, repairs)
     return restored
 
@@ -261,6 +269,7 @@ async def _plan(bucket: Bucket, at_ms: int | None, directory: Path | None, gener
     restored = plan.restored
     restored.is_secured = _is_secured(image, stored) or _is_secured(newest, ())
     restored.access_changes = access_changes(image, newest)
+    restored.default_replication_factor = int(broker_settings.pop(REPLICAS, "1"))
     if at_ms is None:
         restored.broker_settings = {URL: bucket.store.url, SYSTEM_ENABLE: "true", **broker_settings}
     else:
@@ -560,7 +569,14 @@ def _restored_image(plan: _Plan, dirs: DataDirs, generation: int | None) -> Meta
         ConfigResource(ResourceType.TOPIC, name): {**topic.config, **topic.kept} for name, topic in topics.items()
     }
     configs |= {} if generation is None else {layout.GENERATION: {"generation": str(generation)}}
-    configs[FORK] = {"producer.id": str(plan.first_producer_id)}
+    configs[FORK] = {"producer.id": str(plan.first_producer_id), "time.ms": str(wall_ms())}
+    points = dict(
+        with_fork_point(image.configs, topic.topic_id, index, ForkPoint(topic.leader_epoch, end_offset))
+        for name, topic in topics.items()
+        for index, end_offset in topic.ends.items()
+        if not is_diskless(topic.config) and not is_internal(name)
+    )
+    configs |= {FORK_POINTS: points} if points else {}
     return MetadataImage(
         topics={topic.topic_id: on_this_node(name, topic) for name, topic in topics.items()},
         topic_ids={name: topic.topic_id for name, topic in topics.items()},
@@ -569,26 +585,3 @@ def _restored_image(plan: _Plan, dirs: DataDirs, generation: int | None) -> Meta
         next_producer_id=plan.first_producer_id,
         held=image.held,
     )
-
-
-def _write_metadata(image: MetadataImage, directory: Path, node_id: int) -> None:
-    quorum, writer, _ = Quorum.open(
-        str(directory / METADATA_PARTITION),
-        node_id=node_id,
-        directory_id=bytes(16),
-        voters=[node_id],
-        seed=0,
-        election_ticks=10,
-        heartbeat_ticks=2,
-        segment_bytes=1 << 30,
-        snapshots_kept=2,
-        wall_ms=wall_ms(),
-    )
-    while not quorum.status()[2]:
-        quorum.tick(wall_ms())
-        settle(quorum, writer)
-    records = [encode_record(record, image.metadata_version) for record in image.records()]
-    for start in range(0, len(records), RECORDS_PER_BATCH):
-        quorum.propose(records[start : start + RECORDS_PER_BATCH], wall_ms())
-        settle(quorum, writer)
-    writer.close()

@@ -91,6 +91,8 @@ class Restored:
     """Whether the old brokers had TLS, logins or an authorizer. The bucket does not hold those settings."""
     replicated_topics: list[str] = field(default_factory=list)
     """Those of `topics` that had several replicas. They now have one, also after brokers are added."""
+    default_replication_factor: int = 1
+    """The old brokers'. It is not among `broker_settings`, because a single node could then create no topic."""
     acls: int = 0
     lowered_offsets: int = 0
     aborted_transactions: int = 0

@@ -16,7 +16,6 @@ from typing import Any, Final, cast
 
 from msgspec.structs import replace
 
-from ottla._common.position import restores_of
 from ottla._common.topics import CONSUMER_OFFSETS
 from ottla._native import DataPlane
 from ottla._protocol.messages.delete_groups import DeletableGroupResult, DeleteGroupsRequest, DeleteGroupsResponse
@@ -24,7 +23,6 @@ from ottla._protocol.messages.describe_groups import DescribedGroup, DescribeGro
 from ottla._protocol.messages.list_groups import ListedGroup, ListGroupsRequest, ListGroupsResponse
 from ottla._protocol.messages.offset_commit import (
     OffsetCommitRequest,
-    OffsetCommitRequestPartition,
     OffsetCommitRequestTopic,
     OffsetCommitResponse,
     OffsetCommitResponsePartition,
@@ -55,10 +53,11 @@ from ottla.broker.groups.core.caller import Caller
 from ottla.broker.groups.core.machine import GroupMachine
 from ottla.broker.groups.core.offsets import commit_error
 from ottla.broker.groups.entries import merged
+from ottla.broker.groups.forks import is_recent, within_shared_past, without_earlier_epochs
 from ottla.broker.groups.requests import GROUP_OPERATIONS, caller_of, write_to_group
 from ottla.broker.groups.runtime import GroupCoordinator
 from ottla.broker.groups.share.runtime import ShareGroups
-from ottla.broker.metadata.core.history import FORK
+from ottla.broker.metadata.core.history import FORK_POINTS
 from ottla.broker.metadata.core.image import TopicImage
 from ottla.broker.metadata.runtime import MetadataPublisher
 from ottla.broker.network.context import RequestContext
@@ -97,7 +96,10 @@ class GroupApi:
         rejected: list[OffsetCommitResponseTopic] = []
         accepted: list[OffsetCommitRequestTopic] = []
         topics: list[TopicImage] = []
-        is_restored, is_lowered = FORK in image.configs, False
+        # A restore removes all members. Any other client may commit an old position at any time, so it gets no grant.
+        has_forks, is_member = FORK_POINTS in image.configs, request.generation_id_or_member_epoch >= 0
+        needs_checks = has_forks and not is_member
+        end = self._log_end_offset if needs_checks and is_recent(image, context.now.wall_ms) else None
         for asked in request.topics:
             if uses_ids:
                 topic = None if asked.topic_id is None else image.topics.get(asked.topic_id)
@@ -121,9 +123,9 @@ class GroupApi:
                 known = tuple(p for p in known if p.partition_index in existing)
             if known:
                 assert topic is not None
-                if is_restored:
-                    asked_for, known = known, tuple(self._within_shared_past(topic.name, p) for p in known)
-                    is_lowered |= known != asked_for
+                if has_forks:
+                    checked = tuple(within_shared_past(image, request.group_id, topic, p, end) for p in known)
+                    needs_checks, known = needs_checks or checked != known, checked
                 topics.append(topic)
                 accepted.append(OffsetCommitRequestTopic(name=topic.name, topic_id=topic.topic_id, partitions=known))
 
@@ -140,7 +142,7 @@ class GroupApi:
         def commit(machine: GroupMachine, caller: Caller, now: Instant) -> Outcome:
             # In a diskless topic each write is a PUT, and idle consumers repeat their commits every five seconds.
             is_costly = is_diskless(image.config(ResourceType.TOPIC, CONSUMER_OFFSETS))
-            if context.is_immediate and not is_costly and not is_lowered:
+            if context.is_immediate and not is_costly and not needs_checks:
                 partition = self.coordinator.partition_for(request.group_id)
                 self.coordinator.commit_grants.add(
                     context.connection, request, topics, partition=partition, machine=machine, caller=caller
@@ -153,19 +155,12 @@ class GroupApi:
             else merge(())
         )
 
-    def _within_shared_past(self, topic: str, commit: OffsetCommitRequestPartition) -> OffsetCommitRequestPartition:
-        """Lower a position from before a restore that lies beyond the log, or the group would skip new records.
-
-        An old epoch alone proves nothing, because some clients repeat the one that they have started with.
-        """
-        index, epoch = commit.partition_index, commit.committed_leader_epoch
-        if epoch >= 0 and (partition := self.plane.partition(topic, index)) is not None:
-            with suppress(KafkaError):  # only the leader knows, which just after a restore is this broker
-                log = partition.offsets()
-                if restores_of(epoch) < restores_of(log.leader_epoch) and commit.committed_offset > log.log_end_offset:
-                    _, end_offset = partition.end_offset_for_epoch(epoch)
-                    return replace(commit, committed_offset=max(end_offset, 0), committed_leader_epoch=-1)
-        return commit
+    def _log_end_offset(self, topic: TopicImage, index: int) -> int | None:
+        """Return where a partition ends, if this broker leads it. Just after a restore, it leads all of them."""
+        if (partition := self.plane.partition(topic.name, index)) is not None:
+            with suppress(KafkaError):
+                return partition.end_offset_for_epoch(topic.partitions[index].leader_epoch)[1]
+        return None
 
     async def handle_offset_fetch(self, context: RequestContext, request: OffsetFetchRequest) -> OffsetFetchResponse:
         if context.version >= _GROUPS_VERSION:
@@ -198,9 +193,11 @@ class GroupApi:
                 answered = self.coordinator.runtime.read(partition, lambda machine, _: machine.offsets.fetch(asked))
         except KafkaError as failure:
             return _fetch_error(context, asked, failure.code)
-        found = cast(OffsetFetchResponseGroup, answered)
+        found, image = cast(OffsetFetchResponseGroup, answered), self.metadata.image
+        if FORK_POINTS in image.configs:
+            found = replace(found, topics=tuple(without_earlier_epochs(image, topic) for topic in found.topics))
         if context.version >= _TOPIC_IDS_VERSION and found.error_code is ErrorCode.NONE:
-            topic_ids = self.metadata.image.topic_ids
+            topic_ids = image.topic_ids
             topics = [replace(t, topic_id=topic_ids[t.name]) for t in found.topics if t.name in topic_ids]
             found = replace(found, topics=(*topics, *unknown))
         return found

@@ -22,8 +22,10 @@ from ottla._protocol.messages.txn_offset_commit import (
 from ottla.broker.coordinator.core.shard import Producer, coordinator_error
 from ottla.broker.groups.core.transactional_offsets import txn_commit_error
 from ottla.broker.groups.entries import merged
+from ottla.broker.groups.forks import within_shared_past
 from ottla.broker.groups.requests import caller_of
 from ottla.broker.groups.runtime import GroupCoordinator
+from ottla.broker.metadata.core.history import FORK_POINTS
 from ottla.broker.metadata.runtime import MetadataPublisher
 from ottla.broker.network.context import RequestContext
 from ottla.broker.network.pending_reply import Get, PendingReply, chained, finished
@@ -94,6 +96,8 @@ class TxnOffsetApi:
             known = tuple(p for p in asked.partitions if p.partition_index in existing) if unknown else asked.partitions
             if known:
                 assert topic is not None
+                if FORK_POINTS in image.configs:
+                    known = tuple(within_shared_past(image, request.group_id, topic, p) for p in known)
                 accepted.append(replace(asked, name=topic.name, topic_id=topic.topic_id, partitions=known))
         return replace(request, topics=tuple(accepted)), rejected
 

@@ -10,12 +10,21 @@ import pytest
 import ottla
 from ottla._protocol.messages.streams_group_heartbeat import StreamsGroupHeartbeatRequest, Subtopology, Topology
 from ottla._protocol.versions import ApiKey
-from ottla.client import OffsetAndMetadata, TopicPartition
-from ottla.client.sync import Consumer
+from ottla.client import OffsetAndMetadata, ResourceType, TopicPartition
+from ottla.client.sync import Admin, Consumer, Producer
 from ottla.offline.restore import restore
 from ottla.testing.embedded import BrokerFailed
 from ottla.testing.embedded_cluster import CONTROLLER_ID
-from tests.kit.buckets import DISKLESS, bucket_settings, newest_snapshot, numbered, produce
+from tests.kit.buckets import (
+    DISKLESS,
+    LATEST_TIERED,
+    TIERED,
+    bucket_settings,
+    listed,
+    newest_snapshot,
+    numbered,
+    produce,
+)
 from tests.kit.waiting import wait_until
 from tests.kit.wire import Wire
 
@@ -50,21 +59,67 @@ def test_an_old_broker_does_not_join_and_keeps_its_records(tmp_path: Path) -> No
             assert len(new.records("later")) == count
 
 
-def test_a_commit_beyond_the_restored_log_is_lowered(tmp_path: Path) -> None:
-    settings = settings_in(tmp_path)
+def restored_with_lost_tail(directory: Path) -> dict[str, str]:
+    """Restore into `new` with 3 of 8 records in `orders`, and an offset of the group `early`. Return the settings."""
+    settings = settings_in(directory)
     with ottla.embedded(settings=settings) as old:
-        produce(old.bootstrap_servers, old.create_topic("orders"), numbered(5))
-    restore(settings["ottla.remote.storage.url"], tmp_path / "new")
+        produce(old.bootstrap_servers, old.create_topic("whole", configs=DISKLESS), numbered(2))
+        produce(old.bootstrap_servers, old.create_topic("orders", configs=TIERED | {"segment.ms": "1"}), numbered(3))
+        wait_until(lambda: listed(old.admin, "orders", LATEST_TIERED) == 2)
+        patient = {"segment.ms": "3600000", "internal.segment.bytes": "100000"}
+        old.admin.configs.alter(ResourceType.TOPIC, "orders", patient)
+        produce(old.bootstrap_servers, "orders", numbered(5, 3))
+        old.admin.groups.set_offsets("early", {ORDERS: OffsetAndMetadata(2, leader_epoch=0)})
+    restore(settings["ottla.remote.storage.url"], directory / "new")
+    return settings
+
+
+def committed(admin: Admin, offset: int, leader_epoch: int, at: TopicPartition = ORDERS) -> int:
+    admin.groups.set_offsets("readers", {at: OffsetAndMetadata(offset, leader_epoch=leader_epoch)})
+    return admin.offsets.committed("readers", None)[at].offset
+
+
+def test_a_position_of_a_lost_history_is_lowered_to_its_fork(tmp_path: Path) -> None:
+    settings = restored_with_lost_tail(tmp_path)
     with ottla.embedded(tmp_path / "new", settings=settings) as new:
-        produce(new.bootstrap_servers, "orders", numbered(2))
+        new.admin.configs.alter(ResourceType.TOPIC, "orders", {"segment.ms": "1"})
+        produce(new.bootstrap_servers, "orders", numbered(9))
+        # Valid commits come first, so that the data plane could be serving this connection.
+        valid = [(2, 0), (3, 0), (8, 100_000), (8, -1), (12, -1)]
+        assert [committed(new.admin, *position) for position in valid] == [offset for offset, _ in valid]
+        assert [committed(new.admin, *position) for position in ((8, 0), (4, 0), (13, 0), (13, -1))] == [3] * 4
 
-        def committed(offset: int, leader_epoch: int) -> int:
-            new.admin.groups.set_offsets("readers", {ORDERS: OffsetAndMetadata(offset, leader_epoch=leader_epoch)})
-            return new.admin.offsets.committed("readers", None)[ORDERS].offset
+        with Producer(new.bootstrap_servers, transactional_id="app") as producer:
+            producer.init_transactions()
+            producer.begin_transaction()
+            producer.commit_transaction(group_id="app", offsets={ORDERS: OffsetAndMetadata(8, leader_epoch=0)})
+        assert new.admin.offsets.committed("app", None, require_stable=True)[ORDERS].offset == 3
 
-        assert [committed(5, 0) for _ in range(3)] == [0, 0, 0]
-        assert committed(2, 0) == 2  # some clients repeat the epoch that they have started with
-        assert (committed(5, -1), committed(5, 100_000)) == (5, 5)
+        # Sarama commits the epoch that it has fetched at startup with every later offset.
+        fetched = new.admin.offsets.committed("early", None)[ORDERS]
+        assert (fetched.offset, committed(new.admin, 12, fetched.leader_epoch)) == (2, 12)
+        produce(new.bootstrap_servers, "whole", numbered(2))
+        assert committed(new.admin, 4, 0, TopicPartition("whole", 0)) == 4  # nothing was lost
+        wait_until(lambda: listed(new.admin, "orders", LATEST_TIERED) == 11)
+    restore(settings["ottla.remote.storage.url"], tmp_path / "third")
+    with ottla.embedded(tmp_path / "third", settings=settings) as third:
+        produce(third.bootstrap_servers, "orders", numbered(3))
+        epochs = sorted({record.leader_epoch for record in third.records("orders")})
+        assert [committed(third.admin, 14, epoch) for epoch in epochs] == [3, 12, 14]
+        third.clock.advance(hours=25)
+        assert [committed(third.admin, 99, epoch) for epoch in (-1, 0)] == [99, 3]
+
+
+def test_a_coordinator_without_the_partition_lowers_a_position_too(tmp_path: Path) -> None:
+    settings, reserved = settings_in(tmp_path), tmp_path / "data"
+    with ottla.embedded(reserved, brokers=2, settings=settings) as old:
+        produce(old.bootstrap_servers, old.create_topic("orders"), numbered(5))
+        wait_until(lambda: "orders" in newest_snapshot(tmp_path / "bucket").topic_ids)
+        directory = old.controller.data_dir
+    shutil.rmtree(reserved)
+    restore(settings["ottla.remote.storage.url"], directory, node_id=CONTROLLER_ID)
+    with ottla.embedded(reserved, brokers=2, settings=settings) as new:  # the only replica is on the controller's node
+        assert [committed(new.admin, 5, epoch) for epoch in (0, 100_000)] == [0, 5]
 
 
 @pytest.mark.parametrize("assignors", [None, ["range"]], ids=["consumer", "classic"])

@@ -21,6 +21,7 @@ from ottla.broker.remote.core.wal import MissingRecords
 from ottla.broker.remote.runtime import read_cluster
 from ottla.broker.storage.data_dirs import open_data_dirs
 from ottla.offline import restore as restoring
+from ottla.offline.restore_progress import Progress
 from ottla.offline.restore_repair import Repairs, repair_once
 from tests.simulation.cluster.clients import GROUP, Client
 from tests.simulation.cluster.loop import PROCESS, Process
@@ -114,7 +115,7 @@ async def _restore(world: OperatedWorld, *, at_ms: int | None = None, interrupts
         )
         restoring.repair = repair  # type: ignore[assignment, attr-defined]
         try:
-            await restoring._restore(Bucket(world.store, attempts=6), stored, tag, directory, dirs, at_ms)
+            await restoring._restore(Bucket(world.store, attempts=6), stored, tag, directory, dirs, at_ms, Progress())
         except StoreError as error:
             world.tell("the restore has failed:", error)
         except Exception as error:

@@ -10,6 +10,7 @@ push the earlier terms out of the bounded list.
 
 from __future__ import annotations
 
+import uuid
 from collections.abc import Mapping
 from typing import Final, NamedTuple, TypeAlias
 
@@ -25,7 +26,9 @@ OPEN: Final = "open"
 TERMS_MAX: Final = 1000
 """A bucket gets a snapshot in each term, so only one that has missed this many terms is no longer recognised."""
 FORK: Final = ConfigResource(100, "fork")
-"""Only in a restored cluster: `producer.id` is the first producer id of its own history."""
+"""Only in a restored cluster: `producer.id` is the first producer id of its own history, `time.ms` its beginning."""
+FORK_POINTS: Final = ConfigResource(100, "fork points")
+"""For each partition that may have lost records in a restore, its `ForkPoint`s, as in `100000:150 200000:170`."""
 PRODUCER_IDS_PER_MS: Final = 1000
 
 
@@ -34,6 +37,13 @@ class Position(NamedTuple):
 
     term: str
     """Empty if no controller has recorded a term, because none had `ottla.remote.storage.url`."""
+    offset: int
+
+
+class ForkPoint(NamedTuple):
+    """The first leader epoch and offset of a partition after a restore."""
+
+    leader_epoch: int
     offset: int
 
 
@@ -88,6 +98,18 @@ def unused_producer_id(wall_ms: int) -> int:
 def first_producer_id(configs: Configs) -> int:
     """Return the id below which producers belong to a history from before a restore. It identifies that restore."""
     return int(configs.get(FORK, {}).get("producer.id", "0"))
+
+
+def fork_points(configs: Configs, topic_id: uuid.UUID, index: int) -> list[ForkPoint]:
+    """Return a partition's fork points, oldest first."""
+    points = configs.get(FORK_POINTS, {}).get(f"{topic_id.hex}-{index}", "").split()
+    return [ForkPoint(*map(int, point.split(":"))) for point in points]
+
+
+def with_fork_point(configs: Configs, topic_id: uuid.UUID, index: int, point: ForkPoint) -> tuple[str, str]:
+    """Return a partition's key and value in `FORK_POINTS` after one more restore."""
+    points = *fork_points(configs, topic_id, index), point
+    return f"{topic_id.hex}-{index}", " ".join(f"{epoch}:{offset}" for epoch, offset in points)
 
 
 def _record(term: str, end: str | None) -> ConfigRecord:

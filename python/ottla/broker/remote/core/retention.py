@@ -1,4 +1,4 @@
-"""The broker settings that decide how long data is kept: what a bucket records of them, and what a restore does.
+"""The broker settings that decide how long and how safely data is kept: what a bucket records, and what a restore does.
 
 The metadata lacks static settings, and a restore drops the dynamic ones of single brokers. So each snapshot and each
 manifest carries its writer's values.
@@ -11,7 +11,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
 from ottla._config.definition import LONG_MAX
-from ottla.broker.config.bucket import STORAGE_DEFAULT
+from ottla.broker.config.bucket import STORAGE_DEFAULT, UNCLEAN
 from ottla.broker.config.effective import BrokerConfig, topic_setting
 from ottla.broker.config.endpoints import parse_endpoints
 from ottla.broker.config.keys import BROKER_KEYS
@@ -27,13 +27,17 @@ SECURED: Final = "ottla.is.secured"
 RESTORE_LISTENER: Final = "RESTORE"
 """The listener of the node that a restore runs. Its login says nothing about the cluster."""
 
+REPLICAS: Final = "default.replication.factor"
+
 _POLICY: Final = "cleanup.policy"
 _LAGS: Final = ("min.compaction.lag.ms", "max.compaction.lag.ms")
 _LIMITS: Final = ("retention.ms", "retention.bytes", "delete.retention.ms", *_LAGS)
 """The topic keys for which a higher value keeps more, and a negative one everything."""
+_STORAGE: Final = ("max.message.bytes", "segment.ms", "local.retention.ms", "local.retention.bytes")
+_DURABILITY: Final = ("flush.messages", "flush.ms", UNCLEAN)
+"""The metadata has `min.insync.replicas`."""
 _TOPIC_DEFAULTS: Final = {
-    TOPIC_KEYS[name].synonyms[0][0]: TOPIC_KEYS[name]
-    for name in (_POLICY, *_LIMITS, "max.message.bytes", "segment.ms", "local.retention.ms", "local.retention.bytes")
+    TOPIC_KEYS[name].synonyms[0][0]: TOPIC_KEYS[name] for name in (_POLICY, *_LIMITS, *_STORAGE, *_DURABILITY)
 }
 """Topic keys, by the broker key that has their default in the same unit."""
 _CLEANER: Final = "log.cleaner.enable"
@@ -44,6 +48,12 @@ _BROKER_ONLY: Final = (
     "transactional.id.expiration.ms",
     "ottla.remote.delete.delay.ms",
     STORAGE_DEFAULT,
+    REPLICAS,
+    "offsets.topic.replication.factor",
+    "transaction.state.log.replication.factor",
+    "transaction.state.log.min.isr",
+    "share.coordinator.state.topic.replication.factor",
+    "share.coordinator.state.topic.min.isr",
 )
 
 
