@@ -14,13 +14,18 @@ import trio
 from msgspec.structs import replace
 
 from ottla._common.topic_partition import TopicPartition
-from ottla._protocol.messages.describe_log_dirs import DescribeLogDirsResult, StrayPartitions
+from ottla._protocol.messages.describe_log_dirs import (
+    BucketUse,
+    DescribeLogDirsResult,
+    RemotePartition,
+    StrayPartitions,
+)
 from ottla.client._admin.cluster import QuorumDescription, QuorumReplica
 from ottla.client._admin.group_descriptions import GroupDescription, GroupMember
 from ottla.client._admin.groups import PartitionLag
 from ottla.client._admin.replicas import Reassignment
 from ottla.client._network.core.cluster import Broker, PartitionView, TopicView
-from ottla.console.health import of_brokers, of_group, of_strays, of_topic
+from ottla.console.health import of_brokers, of_cluster, of_group, of_strays, of_topic
 from ottla.console.history import KEPT_MS, POINTS_MAX, Series
 from ottla.console.server import application
 from ottla.console.site import Options, Site
@@ -114,6 +119,23 @@ def test_each_missing_replica_has_its_own_cause() -> None:
         "Broker 4 runs but is out of sync: it has 300 B of the leader's 900 B.",
         "A reassignment copies to broker 5, which has 0 B of the leader's 900 B.",
     ]
+
+
+@pytest.mark.parametrize(("brokers", "expected"), [(2, []), (3, ["__consumer_offsets, _schemas"])])
+def test_internal_topics_with_one_replica_are_reported_on_a_larger_cluster(brokers: int, expected: list[str]) -> None:
+    snapshot = ClusterSnapshot("host:1", brokers={node: Broker(node, "host", node) for node in range(brokers)})
+    counts = {"__consumer_offsets": 1, "__transaction_state": 2, "__share_group_state": 1, "_schemas": 1, "orders": 1}
+    for name, count in counts.items():
+        view = PartitionView(0, 0, replicas=(0, 1)[:count], isr=(0, 1)[:count], offline_replicas=())
+        snapshot.topics[name] = TopicState(TopicView(name, None, name.startswith("__"), {0: view}))
+    snapshot.remote = {(TopicPartition("__share_group_state", 0), 0): RemotePartition(is_diskless=True)}
+    assert [finding.what.partition(": ")[2] for finding in of_cluster(snapshot, 0)] == expected
+
+
+def test_a_bucket_that_was_never_opened_has_no_figures() -> None:
+    snapshot = ClusterSnapshot("host:1", buckets={1: BucketUse(error="It is unreachable.")})
+    snapshot.remote = {(ORDERS, 1): RemotePartition(upload_lag_bytes=70)}
+    assert of_topic(snapshot, "orders", 0)[-1].why == "70 B are not uploaded yet.\nNo broker has opened the bucket yet."
 
 
 @pytest.mark.parametrize(

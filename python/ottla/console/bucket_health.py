@@ -64,11 +64,13 @@ def _summary(snapshot: ClusterSnapshot, topic: str, replicas: list[RemotePartiti
     lines = []
     if lag_bytes := sum(remote.upload_lag_bytes for remote in replicas):
         where = "in the bucket's write-ahead log" if kind == "diskless" else "not uploaded yet"
-        lines.append(f"{size(lag_bytes)} are {where}, for up to {duration(max(r.upload_lag_ms for r in replicas))}.")
+        lag_ms = max(remote.upload_lag_ms for remote in replicas)
+        lines.append(f"{size(lag_bytes)} are {where}{f', for up to {duration(lag_ms)}' if lag_ms else ''}.")
     if read_bytes := sum(remote.read_bytes for remote in replicas):
         readers = ", ".join(sorted({remote.last_reader for remote in replicas if remote.read_bytes}))
         lines.append(f"{size(read_bytes)} were downloaded for readers, most recently for: {readers}.")
     buckets = snapshot.buckets.values()
     requests, failures = sum(b.requests for b in buckets), sum(b.failed_requests for b in buckets)
-    lines.append(f"The brokers have sent the store {counted(requests, 'request')}, of which {number(failures)} failed.")
+    sent = f"The brokers have sent the store {counted(requests, 'request')}, of which {number(failures)} failed."
+    lines.append(sent if requests else "No broker has opened the bucket yet.")
     return Finding("note", what, "\n".join(lines), topic=topic)

@@ -9,6 +9,7 @@ from typing import Final
 
 from ottla._common.member_events import MemberChange
 from ottla._common.topic_partition import TopicPartition
+from ottla._common.topics import is_internal, is_service_topic
 from ottla._protocol.messages.describe_groups import MemberEvent
 from ottla.client import GroupDescription
 from ottla.console.availability import NO_CONTROLLER, REMEDY
@@ -57,6 +58,7 @@ def of_cluster(snapshot: ClusterSnapshot, now_ms: int) -> list[Finding]:
         *(of_transaction(snapshot, transaction, now_ms) for transaction in snapshot.transactions.values()),
         *(finding for group in snapshot.groups.values() for finding in group.findings if finding.group is not None),
         *of_strays(snapshot),
+        *of_unreplicated(snapshot),
     ]
     return worst_first(finding for finding in found if finding.severity in ("bad", "warning"))
 
@@ -119,6 +121,25 @@ def of_strays(snapshot: ClusterSnapshot) -> Iterator[Finding]:
                 "If their records are not needed, run this on the broker's host. It notices within a minute:",
                 _stray_removal(path),
             )
+
+
+def of_unreplicated(snapshot: ClusterSnapshot) -> Iterator[Finding]:
+    """Yield a finding if coordinators, the registry or Connect depend on one disk in a cluster of three or more."""
+    diskless = {at.topic for (at, _), remote in snapshot.remote.items() if remote.is_diskless}
+    names = sorted(
+        name
+        for name, topic in snapshot.topics.items()
+        if (is_internal(name) or is_service_topic(name)) and name not in diskless
+        if any(len(view.replicas) == 1 and snapshot.is_up(view.leader_id) for view in topic.view.partitions.values())
+    )
+    if names and len(snapshot.brokers) >= 3:
+        yield Finding(
+            "warning",
+            f"Internal topics have one replica: {some(names)}",
+            "Their groups, transactions, schemas or connectors stop with one broker, and can be lost with its disk.",
+            "A cluster that was restored, or began with one broker, does not add replicas by itself. For each, run:",
+            f"ottla topics set-replicas {names[0]} --replication-factor 3 --execute",
+        )
 
 
 def _stray_removal(log_dir: str) -> str:
