@@ -7,12 +7,19 @@ import random
 from pathlib import Path
 from typing import Any
 
+import pyarrow as pa
 import pytest
 
 from ottla._objects.directory import DirectoryStore
 from ottla.connect.api import Header
-from tests.kit.tables import TIDY, Topic, Writer, by_pyiceberg, read, sync
+from tests.kit.tables import TIDY, Topic, Writer, by_polars, by_pyiceberg, read, sync, table_at, unused_files
 from tests.kit.thresholds import Limits
+
+# isort: split
+from pyroaring import BitMap64  # the kit skips this module without the extra
+
+from ottla.connect.connectors.iceberg import core, table
+from ottla.connect.connectors.iceberg.files import encode
 
 LOWERED = {
     "core.RUN_MIN": 3,
@@ -37,6 +44,48 @@ def test_the_table_equals_its_topic(
         sync(topic, tmp_path, upsert=upsert, **TIDY)
         if step % 4 == 3:
             topic.check(tmp_path, [by_pyiceberg], upsert=upsert)
+
+
+@pytest.mark.soak
+def test_more_live_files_than_a_manifest_takes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(os, "fsync", lambda _: None)
+    topic, chance, commits = Topic(), random.Random(0), table.MANIFEST_ENTRIES_MAX // 4 + 10
+    for _ in range(5):
+        with Writer(topic, DirectoryStore(tmp_path), target_file_bytes=1, **TIDY) as writer:
+            for _ in range(commits):
+                topic.add_random(chance, 30 if not any(topic.partitions) else 2)
+                writer.sync()
+            writer.finish()
+    stored = table_at(tmp_path)
+    counts = [len(each.fetch_manifest_entry(stored.io)) for each in stored.current_snapshot().manifests(stored.io)]
+    assert max(counts) <= table.MANIFEST_ENTRIES_MAX < sum(counts)
+    assert len(counts) < 30
+    topic.check(tmp_path, [by_pyiceberg], upsert=False)
+    assert not unused_files(tmp_path)
+
+
+@pytest.mark.soak
+def test_more_deleted_rows_than_a_merged_delete_file_takes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The rows go to the task's table as columns, because records would take minutes."""
+    monkeypatch.setattr(os, "fsync", lambda _: None)
+    monkeypatch.setattr(table, "DELETED_SHARE_MAX", 2)  # no data file is rewritten
+    topic, step, steps = Topic(), table.DELETES_MAX // 20, 31
+    topic.add({"n": 0}, b"0")
+    sync(topic, tmp_path)
+    for first in range(0, steps, 8):
+        with Writer(topic, DirectoryStore(tmp_path)) as writer:
+            writer.sync()
+            stored, row = writer.task.table, table_at(tmp_path).scan(limit=1).to_arrow()
+            for number in range(first, min(first + 8, steps)):
+                numbers = range(1 + number * step, 1 + (number + 1) * step)
+                rows = row.take([0] * step).set_column(row.column_names.index("n"), "n", pa.array(numbers))
+                added = encode(rows.select(stored.schema.names).cast(stored.schema).to_batches(), stored.schema)
+                offsets = stored.note(core.OFFSETS)
+                stored.commit(offsets, added=added, deleted=BitMap64(numbers[1:]), operation="overwrite")
+    counts = [file["record_count"] for file in table_at(tmp_path).inspect.delete_files().to_pylist()]
+    assert table.DELETES_MAX // 4 <= max(counts) <= table.DELETES_MAX < sum(counts)
+    assert len(counts) < steps // 2
+    assert sorted(row["n"] for row in by_polars(tmp_path)) == [0, *range(1, 1 + steps * step, step)]
 
 
 class MovingRows(Topic):

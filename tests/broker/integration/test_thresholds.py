@@ -9,7 +9,6 @@ import random
 import time
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Any
 
 import pytest
 
@@ -156,18 +155,16 @@ def test_compaction_of_more_keys_than_the_default_map_holds(broker: BrokerProces
             assert wire.produce_batch("t", build_batch(rows)).error_code is ErrorCode.NONE
         rows = [(key.to_bytes(4), b"new", 0, ()) for key in range(0, batches * size, size)]
         assert wire.produce_batch("t", build_batch(rows)).error_code is ErrorCode.NONE
-    with Admin(broker.bootstrap_servers) as admin:
-        admin.configs.alter(ResourceType.TOPIC, "t", {"max.compaction.lag.ms": "1"})
-    wait_until(lambda: "log_compacted" in broker.output_path.read_text())
+        assert wire.produce_batch("t", build_batch([(b"roll", b"", 1 << 40, ())])).error_code is ErrorCode.NONE
+
+    def rounds() -> int:
+        return broker.output_path.read_text().count("log_compacted")
+
+    wait_until(lambda: rounds() == 2, rounds, timeout_s=300)
     restart(broker)
-
-    def offsets() -> Any:
-        return ottla.scan("t", bootstrap_servers=broker.bootstrap_servers).to_arrow()["offset"].to_pylist()
-
-    wait_until(lambda: len(offsets()) == batches * size, pause_s=3, timeout_s=300)
-    assert offsets() == [
-        offset for offset in range(batches * size + batches) if offset % size or offset == batches * size
-    ]
+    offsets = ottla.scan("t", bootstrap_servers=broker.bootstrap_servers).to_arrow()["offset"].to_pylist()
+    end = batches * size
+    assert offsets == [offset for offset in range(end + batches + 1) if offset % size or offset == end]
 
 
 def test_compaction_of_several_mib_and_of_more_keys_than_its_map_holds(data_dir: Path) -> None:

@@ -33,3 +33,27 @@ def test_deleted_versions_and_modes_stay_deleted(tmp_path: Path) -> None:
         assert api.get("/subjects/s/versions?deleted=true").json() == [2, 3]
         assert [api.get(f"/schemas/ids/{number}").status_code for number in (1, 2, 3)] == [404, 200, 200]
         assert api.get("/mode/s?defaultToGlobal=true").json() == {"mode": "READWRITE"}
+
+
+def test_only_an_empty_context_is_deleted_and_its_ids_are_not_issued_again(tmp_path: Path) -> None:
+    def register(context: str, kind: str) -> int:
+        return int(api.post(f"/subjects/:{context}:s/versions", json={"schema": json.dumps(kind)}).json()["id"])
+
+    with (
+        ottla.embedded(tmp_path, registry=True) as broker,
+        httpx.Client(base_url=broker.registry_url, timeout=60) as api,
+    ):
+        assert (register(".eu", "int"), register(".us", "long")) == (1, 1)
+        for query in "", "?permanent=true":
+            assert api.delete("/contexts/.eu").json()["error_code"] == 42211
+            assert api.delete(f"/subjects/:.eu:s{query}").json() == [1]
+        assert api.get("/contexts").json() == [".", ".eu", ".us"]
+        assert [api.delete("/contexts/.eu").status_code for _ in range(2)] == [204, 204]
+        assert api.get("/contexts").json() == [".", ".us"]
+    with (
+        ottla.embedded(tmp_path, registry=True) as broker,
+        httpx.Client(base_url=broker.registry_url, timeout=60) as api,
+    ):
+        assert api.get("/contexts").json() == [".", ".us"]
+        assert api.get("/contexts/.us/schemas/ids/1").json()["schema"] == '"long"'
+        assert register(".eu", "string") == 2

@@ -270,7 +270,8 @@ def test_a_kind_of_record_beyond_the_survey_is_an_error_and_no_row_of_nulls(
         schema = {"type": "record", "name": name, "doc": str(version), "fields": [{"name": name, "type": "string"}]}
         schema["fields"] += [{"name": f"v{version}", "type": "int", "default": 0}]  # type: ignore[operator]
         url = f"{broker.registry_url}/subjects/{topic}-{name}{version}/versions"
-        schema_id = httpx.post(url, json={"schema": json.dumps(schema)}).json()["id"]
+        # Loading the certificates for each request would take most of the test's time.
+        schema_id = httpx.post(url, json={"schema": json.dumps(schema)}, verify=False).json()["id"]
         return with_id(schema_id, AvroCodec({"": json.dumps(schema)}).write({name: text, f"v{version}": 1}))
 
     limits.lower("offline.decoded.SAMPLE_RECORDS", 2)

@@ -12,7 +12,7 @@ import pytest
 import ottla
 from ottla.broker.remote import folder, upkeep, wal
 from ottla.broker.remote.core import policy
-from ottla.client import ResourceType, TopicPartition
+from ottla.client import LATEST, ResourceType, TopicPartition
 from ottla.client.sync import Consumer, Producer
 from ottla.offline import restore_records
 from ottla.offline.restore import restore
@@ -68,16 +68,21 @@ def test_a_segment_of_many_objects_is_uploaded_restored_and_recalled(directory: 
         check(copy, count - 3)
 
 
-def test_more_objects_than_a_page_of_the_manifest_holds(directory: Path) -> None:
-    count = folder.PAGE_ROWS * 2 + 20
-    with ottla.embedded(settings=bucket_settings(directory)) as broker:
-        broker.create_topic("t", configs=TIERED | LARGE | {"internal.segment.bytes": str(policy.SMALL_BYTES + 1000)})
-        write(broker, count, policy.SMALL_BYTES)
-        wait_offloaded(broker.admin, "t", count - 1)
+def test_more_objects_than_a_page_of_the_manifest_holds(directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(folder, "OBJECT_BYTES", 1)  # each batch becomes an object
+    monkeypatch.setattr(policy, "SMALL_BYTES", 1)  # which is never merged
+    count, settings = folder.PAGE_ROWS * 2 + 20, bucket_settings(directory / "bucket")
+    with ottla.embedded(settings=settings) as broker:
+        broker.create_topic("t", configs=TIERED | LARGE | {"internal.segment.bytes": "10000"})
+        write(broker, count + 10, 1000)
+        wait_offloaded(broker.admin, "t", count)
         broker.kill()
         broker.start()
-        check(broker, count, policy.SMALL_BYTES)
-    assert len(list(directory.glob("topics/*/0/*.log"))) >= count - 1
+        check(broker, count + 10, 1000)
+    assert len(list(directory.glob("bucket/topics/*/0/page-*"))) == 2
+    restore(settings["ottla.remote.storage.url"], directory / "new")
+    with ottla.embedded(directory / "new", settings=settings) as new:
+        check(new, max(listed(new.admin, "t", LATEST), count), 1000)
 
 
 @pytest.mark.parametrize(
