@@ -5,7 +5,7 @@ from __future__ import annotations
 import inspect
 import logging
 import traceback
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
 from typing import Any, Final, TypeVar
 
 import trio
@@ -13,6 +13,7 @@ import trio
 from ottla._common.backoff import backoff
 from ottla.connect.api import RetriableError, SinkTask, SourceTask
 from ottla.connect.pipeline import StageError
+from ottla.errors import KafkaError
 
 log = logging.getLogger("ottla.connect.tasks")
 
@@ -61,8 +62,8 @@ class Retries:
     Task calls are retried indefinitely, as in Kafka Connect. Conversions are retried up to `errors.retry.timeout`.
     """
 
-    def __init__(self, *, timeout_ms: int, delay_ms_max: int) -> None:
-        self._timeout_ms, self._delay_ms_max = timeout_ms, delay_ms_max
+    def __init__(self, config: Mapping[str, Any]) -> None:
+        self._timeout_ms, self._delay_ms_max = config["errors.retry.timeout"], config["errors.retry.delay.max.ms"]
 
     async def __call__(self, call: Callable[[], Awaitable[Any]], pause: Pause) -> Any:
         delays_ms = backoff(RETRY_FIRST_MS, self._delay_ms_max)
@@ -89,6 +90,18 @@ class Retries:
                 if self._timeout_ms >= 0 and trio.current_time() + delay_ms / 1000 > deadline:
                     raise
             await pause(delay_ms / 1000)
+
+
+async def until_available(request: Callable[[], Awaitable[T]], pause: Pause) -> T:
+    """Send requests to the brokers, retrying for as long as they are unavailable."""
+    while True:
+        try:
+            return await request()
+        except KafkaError as error:
+            if not error.retriable:
+                raise
+            log.warning("trying again: %s", error)
+        await pause(1)
 
 
 def described(error: BaseException) -> str:

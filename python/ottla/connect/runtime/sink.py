@@ -16,10 +16,11 @@ from ottla._common.topics import is_valid_name
 from ottla.client import Consumer, OffsetAndMetadata, TopicPartition, TopicView
 from ottla.client.lowlevel import check_positions
 from ottla.connect.api import ConnectError, SinkRecord, SinkTask
-from ottla.connect.pipeline import Converters, StageError, Transforms
-from ottla.connect.runtime.calls import Calls, Retries, is_overridden, stop_task
+from ottla.connect.pipeline import StageError
+from ottla.connect.runtime.calls import Calls, Retries, is_overridden, stop_task, until_available
 from ottla.connect.runtime.clients import open_admin
 from ottla.connect.runtime.leave_group import leave_group
+from ottla.connect.runtime.parts import Parts
 from ottla.connect.runtime.time_merge import TimeMerge
 from ottla.connect.runtime.tolerance import Tolerance
 from ottla.connect.transform.regex import compile_regex
@@ -144,17 +145,15 @@ class SinkRunner:
         context: Context,
         worker: Worker,
         consumer: Consumer,
+        parts: Parts,
         *,
         topics: Topics,
-        transforms: Transforms,
-        converters: Converters,
         tolerance: Tolerance,
-        retries: Retries,
         flush_interval_ms: int,
     ) -> None:
         self._task, self._context, self._worker, self._consumer = task, context, worker, consumer
-        self._topics, self._transforms, self._converters = topics, transforms, converters
-        self._tolerance, self._retries, self._flush_interval_ms = tolerance, retries, flush_interval_ms
+        self._topics, self._transforms, self._converters = topics, parts.transforms, parts.converters
+        self._tolerance, self._retries, self._flush_interval_ms = tolerance, Retries(parts.common), flush_interval_ms
         self._calls = Calls()
         self._stop = trio.Event()
         self._offsets: dict[TopicPartition, OffsetAndMetadata] = {}
@@ -241,15 +240,7 @@ class SinkRunner:
         return await self._consumer.poll(POLL_MS if self._merge.is_waiting else 0)
 
     async def _request(self, request: Callable[[], Awaitable[Any]]) -> Any:
-        """Send a request to the brokers, retrying for as long as they are unavailable."""
-        while True:
-            try:
-                return await request()
-            except KafkaError as error:
-                if not error.retriable:
-                    raise
-                log.warning("trying again: %s", error)
-            await self._pause_and_poll(1)
+        return await until_available(request, self._pause_and_poll)
 
     def _topic_ids(self) -> tuple[dict[str, str], set[str]]:
         """Return the topic ids in the consumer's metadata, and the topics whose id is not the one that the task has."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 import time
 from collections import defaultdict, deque
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import AsyncExitStack
 from dataclasses import dataclass
 from functools import partial
@@ -16,8 +16,9 @@ import trio
 from ottla.client import Deliveries, Delivery, Producer
 from ottla.client.lowlevel import Event
 from ottla.connect.api import Json, SourceRecord, SourceTask, SourceValues
-from ottla.connect.pipeline import Converters, Produced, StageError, Transforms
+from ottla.connect.pipeline import Produced, StageError
 from ottla.connect.runtime.calls import Calls, Retries, is_overridden, stop_task
+from ottla.connect.runtime.parts import Parts
 from ottla.connect.runtime.task_topics import TopicCreation
 from ottla.connect.runtime.tolerance import Tolerance, ToleranceExceeded
 from ottla.connect.worker.offsets import offset_record, partition_key
@@ -138,26 +139,20 @@ class SourceRunner:
         context: Context,
         worker: Worker,
         producer: Producer,
+        parts: Parts,
         *,
-        transforms: Transforms,
-        converters: Converters,
         tolerance: Tolerance,
-        retries: Retries,
         topics: TopicCreation,
         flush_interval_ms: int,
         offsets_topics: Sequence[str],
-        transaction_interval_ms: int,
     ) -> None:
-        """Create the runner.
-
-        If `offsets_topics` is not empty, records and offsets are written in one transaction, the offsets to these
-        topics. `transaction_interval_ms` is the duration of a transaction, where 0 means one call of `poll`.
-        """
+        """With `offsets_topics`, records and offsets are written in one transaction, the offsets to these topics."""
         self._task, self._context, self._worker, self._producer = task, context, worker, producer
-        self._transforms, self._converters = transforms, converters
-        self._tolerance, self._retries, self._topics = tolerance, retries, topics
+        self._transforms, self._converters = parts.transforms, parts.converters
+        self._tolerance, self._retries, self._topics = tolerance, Retries(parts.common), topics
         self._flush_interval_ms = flush_interval_ms
-        self._offsets_topics, self._transaction_interval_ms = offsets_topics, transaction_interval_ms
+        self._offsets_topics = offsets_topics
+        self._transaction_interval_ms = _transaction_interval_ms(parts.common, flush_interval_ms)
         self._calls, self._can_reject = Calls(), is_overridden(task.on_rejected)
         self._stop = trio.Event()
         self._sent: deque[_Sent] = deque()
@@ -206,10 +201,13 @@ class SourceRunner:
             await self._worker.write_offsets(offsets)
             return
         async with self._producer.transaction():
-            for partition, offset in offsets:
-                key, value = offset_record(self._context.connector, partition, offset)
-                for topic in self._offsets_topics:
-                    await self._producer.send(topic, value, key=key)
+            await self._send_offsets(offsets)
+
+    async def _send_offsets(self, offsets: Iterable[tuple[Json, Json]]) -> None:
+        for partition, offset in offsets:
+            key, value = offset_record(self._context.connector, partition, offset)
+            for topic in self._offsets_topics:
+                await self._producer.send(topic, value, key=key)
 
     async def _pause(self, seconds: float) -> None:
         with trio.move_on_after(seconds):
@@ -420,14 +418,9 @@ class SourceRunner:
 
     async def _run_in_transactions(self) -> None:
         while not self._stop.is_set():
-            records = await self._poll()
-            if records:
-                await self._transaction(records)
+            if records := await self._poll():
+                await self._write_or_reject(records, trio.current_time() + self._transaction_interval_ms / 1000)
             await self._advance()
-
-    async def _transaction(self, records: Sequence[SourceRecord]) -> None:
-        """Write these records, those polled within the interval, and their offsets in one transaction."""
-        await self._write_or_reject(records, trio.current_time() + self._transaction_interval_ms / 1000)
 
     async def _write_or_reject(self, records: Sequence[SourceRecord], deadline: float) -> None:
         """Write a transaction. If one record aborts it and the task can reject records, bisect to find that record."""
@@ -460,16 +453,13 @@ class SourceRunner:
                     break
                 records = await self._poll()
                 polled += records if self._can_reject else ()
-            for partition, offset in offsets.values():
-                key, value = offset_record(self._context.connector, partition, offset)
-                for topic in self._offsets_topics:
-                    await self._producer.send(topic, value, key=key)
+            await self._send_offsets(offsets.values())
         for sent in everything:
             await self._wait(sent)
         await self._calls(self._task.on_committed, list(offsets.values()))
 
 
-def transaction_interval_ms(config: Mapping[str, Any], flush_interval_ms: int) -> int:
+def _transaction_interval_ms(config: Mapping[str, Any], flush_interval_ms: int) -> int:
     """Return the transaction duration for `transaction.boundary`, where 0 means one call of `poll`."""
     if str(config["transaction.boundary"]).lower() != "interval":
         return 0

@@ -25,7 +25,7 @@ from ottla.client import Consumer, Producer
 from ottla.connect.access import Access, set_default
 from ottla.connect.api import ConnectError
 from ottla.connect.runtime import sink, source, topic_sink
-from ottla.connect.runtime.calls import Retries, described
+from ottla.connect.runtime.calls import described
 from ottla.connect.runtime.channel import Channel, Message
 from ottla.connect.runtime.parts import Parts, make_parts
 from ottla.connect.runtime.task_topics import TopicCreation
@@ -103,13 +103,8 @@ async def run_task(start: Message, worker: WorkerLink, listen: Listen) -> None:
         await run(start, parts, tolerance, worker, listen)
 
 
-def _retries(common: Mapping[str, Any]) -> Retries:
-    return Retries(timeout_ms=common["errors.retry.timeout"], delay_ms_max=common["errors.retry.delay.max.ms"])
-
-
 async def _run_source(start: Message, parts: Parts, tolerance: Tolerance, worker: WorkerLink, listen: Listen) -> None:
     context = source.Context(start["connector"], start["task"], start["producer"])
-    flush_interval_ms = start["flush_interval_ms"]
     settings = {**parts.connector.producer_defaults, **start["producer"]}
     async with (
         Producer(settings, transactional_id=start.get("transactional_id")) as producer,
@@ -120,14 +115,11 @@ async def _run_source(start: Message, parts: Parts, tolerance: Tolerance, worker
             context,
             worker,
             producer,
-            transforms=parts.transforms,
-            converters=parts.converters,
+            parts,
             tolerance=tolerance,
-            retries=_retries(parts.common),
             topics=TopicCreation(start["config"], start["producer"], is_enabled=start["topic_creation"]),
-            flush_interval_ms=flush_interval_ms,
+            flush_interval_ms=start["flush_interval_ms"],
             offsets_topics=start.get("offsets_topics", ()),
-            transaction_interval_ms=source.transaction_interval_ms(parts.common, flush_interval_ms),
         )
         listen(runner, context)
         await runner.run()
@@ -142,11 +134,9 @@ async def _run_sink(start: Message, parts: Parts, tolerance: Tolerance, worker: 
             context,
             worker,
             consumer,
+            parts,
             topics=sink.Topics(parts.common, start["consumer"]),
-            transforms=parts.transforms,
-            converters=parts.converters,
             tolerance=tolerance,
-            retries=_retries(parts.common),
             flush_interval_ms=start["flush_interval_ms"],
         )
         listen(runner, context)

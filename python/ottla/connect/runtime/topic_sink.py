@@ -20,7 +20,7 @@ from ottla.client.lowlevel import check_positions
 from ottla.connect.api import ConnectError, SinkRecord, SinkTask
 from ottla.connect.pipeline import Converters, ServiceError, StageError
 from ottla.connect.runtime import sink
-from ottla.connect.runtime.calls import Calls, Retries, stop_task
+from ottla.connect.runtime.calls import Calls, Retries, stop_task, until_available
 from ottla.connect.runtime.parts import Parts
 from ottla.connect.runtime.tolerance import Tolerance
 from ottla.errors import ErrorCode, KafkaError
@@ -98,9 +98,7 @@ class TopicSinkRunner:
     ) -> None:
         self._task, self._context, self._consumer, self._parts = task, context, consumer, parts
         self._worker, self._tolerance, self._has_group, self._until_end = worker, tolerance, has_group, until_end
-        self._retries = Retries(
-            timeout_ms=parts.common["errors.retry.timeout"], delay_ms_max=parts.common["errors.retry.delay.max.ms"]
-        )
+        self._retries = Retries(parts.common)
         (self._topic,) = parts.common["topics"]
         self._calls, self._stop, self._scope = Calls(), trio.Event(), trio.CancelScope()
         self._partitions: list[TopicPartition] = []
@@ -320,15 +318,7 @@ class TopicSinkRunner:
         return await self._retries(partial(self._calls, method, *args), self._pause)
 
     async def _request(self, request: Callable[[], Awaitable[T]]) -> T:
-        """Send requests to the brokers, retrying for as long as they are unavailable."""
-        while True:
-            try:
-                return await request()
-            except KafkaError as error:
-                if not error.retriable:
-                    raise
-                log.warning("trying again: %s", error)
-            await self._pause(1)
+        return await until_available(request, self._pause)
 
     async def _pause(self, seconds: float) -> None:
         """Sleep before a retry. A stop abandons the call, without a commit."""
