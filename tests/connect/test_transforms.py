@@ -14,10 +14,11 @@ import pytest
 from ottla.connect.api import STRING, ConnectError, Header, SinkRecord, SourceRecord, optional, struct
 from ottla.connect.convert.headers import Simple
 from ottla.connect.convert.json import JsonConfig, JsonConverter
-from ottla.connect.convert.primitive import NoConfig, StringConfig, StringConverter
+from ottla.connect.convert.primitive import StringConfig, StringConverter
 from ottla.connect.pipeline import StageError, Transforms, configured
 from ottla.connect.runtime.parts import make_parts
 from ottla.connect.schema import DECIMAL, INT64, SchemaType
+from ottla.connect.settings import NoConfig
 
 CASES = Path(__file__).parents[1] / "golden" / "connect" / "transforms.jsonl.gz"
 CLASSES = "org.apache.kafka.connect.transforms."

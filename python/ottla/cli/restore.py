@@ -12,9 +12,9 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from ottla._common.terminal import printable
 from ottla.cli.options import AsJson
 from ottla.cli.output import print_json, print_notice, print_rows
-from ottla.cli.table import printable
 
 if TYPE_CHECKING:
     from ottla.offline.restore_report import Restored, TopicReport

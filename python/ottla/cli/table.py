@@ -6,6 +6,8 @@ from collections.abc import Sequence
 from itertools import zip_longest
 from unicodedata import combining, east_asian_width
 
+from ottla._common.terminal import printable
+
 GAP = "  "
 FOLDED_WIDTH_MIN = 12
 """The minimum width of a wrapped text column. Below it, each row is printed as a block of lines."""
@@ -36,13 +38,6 @@ def lay_out(header: Sequence[str], rows: Sequence[Sequence[str]], *, right: set[
         widest = max((c for c in columns if wanted[c] > least[c]), key=wanted.__getitem__)
         wanted[widest] -= 1
     return _lines([header, *rows], wanted, right)
-
-
-def printable(text: str) -> str:
-    """Escape unprintable characters, because names may contain terminal control sequences."""
-    if text.isprintable():
-        return text
-    return "".join(c if c.isprintable() else c.encode("unicode_escape").decode() for c in text)
 
 
 def fold(text: str, width: int) -> list[str]:

@@ -9,12 +9,12 @@ from typing import TYPE_CHECKING, Annotated, Final
 import anyio
 import typer
 
+from ottla._common.terminal import printable
 from ottla.cli.clients import run_admin
 from ottla.cli.completion import complete_groups, complete_topics
 from ottla.cli.options import BOOTSTRAP_DEFAULT, AsJson, Bootstrap
 from ottla.cli.output import print_json, print_notice
 from ottla.client import Admin
-from ottla.console.formatting import printable
 from ottla.errors import ErrorCode
 
 if TYPE_CHECKING:

@@ -110,6 +110,11 @@ class Setting:
     paths: Callable[[Any], Iterable[str]] | None = None
 
 
+@dataclass(frozen=True, kw_only=True)
+class NoConfig:
+    """The configuration of a plugin without settings."""
+
+
 _TYPES: Final[Mapping[Any, ConfigType]] = {
     str: ConfigType.STRING,
     int: ConfigType.LONG,

@@ -47,11 +47,6 @@ def some(things: Sequence[object], shown: int = 3) -> str:
     return ", ".join(map(str, things[:shown])) + more
 
 
-def printable(text: str) -> str:
-    """Escape unprintable characters, because client-chosen IDs may contain terminal control sequences."""
-    return "".join(c if c.isprintable() else repr(c)[1:-1] for c in text)
-
-
 def short_name(name: str) -> str:
     """Shorten a Streams node or topic name to 28 characters: `KSTREAM-FILTER-0000000002` becomes `filter 2`."""
     if generated := re.fullmatch(r"K(?:STREAM|TABLE)-([A-Z-]+)-([0-9]{10})", name):

@@ -8,13 +8,14 @@ from dataclasses import replace
 from typing import Final
 
 from ottla._common.member_events import MemberChange
+from ottla._common.terminal import printable
 from ottla._common.topic_partition import TopicPartition
 from ottla._common.topics import is_internal, is_service_topic
 from ottla._protocol.messages.describe_groups import MemberEvent
 from ottla.client import GroupDescription
 from ottla.console.availability import NO_CONTROLLER, REMEDY
 from ottla.console.bucket_health import of_bucket
-from ottla.console.formatting import counted, duration, number, printable, size, some
+from ottla.console.formatting import counted, duration, number, size, some
 from ottla.console.snapshot import SEVERITIES, ClusterSnapshot, Finding, GroupState, OpenTransaction, Severity
 from ottla.errors import ErrorCode
 

@@ -10,7 +10,8 @@ from rich.console import Group
 from rich.table import Table
 from rich.text import Text
 
-from ottla.console.formatting import counted, duration, number, printable, size
+from ottla._common.terminal import printable
+from ottla.console.formatting import counted, duration, number, size
 from ottla.console.history import Series
 from ottla.console.snapshot import ClusterSnapshot, GroupState, TopicState
 

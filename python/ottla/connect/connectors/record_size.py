@@ -9,9 +9,9 @@ from contextlib import suppress
 from typing import Any, Final
 
 from ottla.client import ResourceType
-from ottla.client.lowlevel import ADMIN
 from ottla.connect.api import BOOLEAN, Header, Schema
 from ottla.connect.convert.json import JsonConfig, JsonConverter
+from ottla.connect.runtime.clients import connection_settings
 from ottla.errors import KafkaError
 
 log = logging.getLogger("ottla.connect.record_size")
@@ -31,9 +31,7 @@ def record_bytes_max(settings: Mapping[str, str] | None, topic: str) -> int:
         return _KAFKA_DEFAULT_BYTES
     limit = _KAFKA_DEFAULT_BYTES
     try:
-        with Admin(
-            {name: text for name, text in settings.items() if name in ADMIN or name == "bootstrap.servers"}
-        ) as admin:
+        with Admin(connection_settings(settings)) as admin:
             try:
                 entries = admin.configs.describe(ResourceType.TOPIC, topic, keys=["max.message.bytes"])
             except KafkaError:  # the topic will be created with the broker's limit

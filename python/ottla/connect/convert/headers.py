@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import Any
 
-from ottla.connect.convert.primitive import NoConfig
 from ottla.connect.convert.text import header_text, parse_header
 from ottla.connect.schema import Schema
+from ottla.connect.settings import NoConfig
 
 
 class Simple:

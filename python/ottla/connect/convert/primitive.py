@@ -23,6 +23,7 @@ from ottla.connect.schema import (
     SchemaType,
     optional,
 )
+from ottla.connect.settings import NoConfig
 
 
 def _encoding(name: str) -> str | None:
@@ -41,11 +42,6 @@ class StringConfig:
             "The encoding of the text.", importance="HIGH", width="MEDIUM", display_name="Encoding", check=_encoding
         ),
     ] = "UTF-8"
-
-
-@dataclass(frozen=True, kw_only=True)
-class NoConfig:
-    """The configuration of a converter without settings."""
 
 
 class StringConverter:

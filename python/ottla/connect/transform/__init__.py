@@ -60,11 +60,6 @@ class PartTransform(Transform[C]):
 
 
 @dataclass(frozen=True, kw_only=True)
-class NoConfig:
-    """The configuration of a transform without settings."""
-
-
-@dataclass(frozen=True, kw_only=True)
 class KeepNulls:
     """The `replace.null.with.default` setting, which many transforms share."""
 

@@ -6,7 +6,8 @@ from dataclasses import dataclass
 from typing import Annotated
 
 from ottla.connect.api import ConnectRecord, Setting
-from ottla.connect.transform import NoConfig, Predicate
+from ottla.connect.settings import NoConfig
+from ottla.connect.transform import Predicate
 from ottla.connect.transform.headers import not_empty
 from ottla.connect.transform.regex import check_regex, compile_regex
 

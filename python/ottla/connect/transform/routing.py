@@ -7,8 +7,8 @@ from typing import Annotated
 
 from ottla.connect.api import DataError, Setting
 from ottla.connect.convert.logical import timestamp_of
-from ottla.connect.settings import parsed_by
-from ottla.connect.transform import NoConfig, R, Transform
+from ottla.connect.settings import NoConfig, parsed_by
+from ottla.connect.transform import R, Transform
 from ottla.connect.transform.java_dates import JavaDateFormat
 from ottla.connect.transform.regex import check_regex, compile_regex, expand
 

@@ -21,12 +21,12 @@ from ottla.client import (
     TopicPartition,
     TopicView,
 )
-from ottla.client.lowlevel import ADMIN, CONSUMER, check_positions, create_service_topic
+from ottla.client.lowlevel import CONSUMER, check_positions, create_service_topic
 from ottla.connect.api import ConnectError
 from ottla.connect.connectors.mirror.config import MirrorConfig, matches
 from ottla.connect.connectors.mirror.offsets import OffsetMap, TopicIds
 from ottla.connect.connectors.mirror.settings import SIZE_LIMIT, Settings, changes_for, limit, values_of
-from ottla.connect.runtime.clients import open_admin
+from ottla.connect.runtime.clients import connection_settings, open_admin
 from ottla.errors import ErrorCode, KafkaError
 
 log = logging.getLogger("ottla.connect.mirror")
@@ -100,7 +100,7 @@ class Clusters:
         self.consumer = await stack.enter_async_context(Consumer(settings | fixed))
 
     async def open_target(self, stack: AsyncExitStack, settings: Mapping[str, str]) -> None:
-        common = {name: text for name, text in settings.items() if name in ADMIN or name == "bootstrap.servers"}
+        common = connection_settings(settings)
         self.target = await stack.enter_async_context(Admin(common))
         reader = Consumer(common, isolation_level="read_committed", auto_offset_reset="earliest")
         self._runs_reader = await stack.enter_async_context(reader)
