@@ -87,12 +87,10 @@ def checker(schema: Schema, name: str = "") -> Convert:
         bound = 1 << bits
 
         def check_int(value: Any) -> Any:
-            if type(value) is not int or not -bound <= value < bound:
-                raise (
-                    mismatch(value, schema, name)
-                    if type(value) is not int
-                    else DataError(f"the field {name!r} is {value}, which is out of range for {schema.type}")
-                )
+            if type(value) is not int:
+                raise mismatch(value, schema, name)
+            if not -bound <= value < bound:
+                raise DataError(f"the field {name!r} is {value}, which is out of range for {schema.type}")
             return value
 
         return check_int
@@ -115,22 +113,22 @@ def encoder(schema: Schema | None, style: Style = Style(), name: str = "") -> Co
         return same
     inner = _encoder(schema, style, name)
     default = None if style.keeps_null or schema.default is None else inner(schema.default)
+    return _with_default(inner, default, schema, name)
 
-    def encode(value: Any) -> Any:
-        if value is None:
-            if default is None and not schema.optional:
-                raise mismatch(value, schema, name)
-            return default
-        return inner(value)
 
-    return encode
+def _with_default(convert: Convert, default: Any, schema: Schema, name: str) -> Convert:
+    def converted(value: Any) -> Any:
+        if value is not None:
+            return convert(value)
+        if default is None and not schema.optional:
+            raise mismatch(value, schema, name)
+        return default
+
+    return converted
 
 
 def _encoder(schema: Schema, style: Style, name: str) -> Convert:
     check = checker(schema, name)
-
-    def below(part: Schema | None, part_name: str) -> Convert:
-        return encoder(part, style, part_name)
 
     if (logical := plain_form(schema)) is not None:
         python_type, to_stored, _ = logical
@@ -171,15 +169,15 @@ def _encoder(schema: Schema, style: Style, name: str) -> Convert:
     if schema.type is SchemaType.BYTES:
         return lambda value: base64.b64encode(check(value)).decode()
     if schema.type is SchemaType.ARRAY:
-        element = below(schema.element, name)
+        element = encoder(schema.element, style, name)
         return lambda value: [element(v) for v in check(value)]
     if schema.type is SchemaType.MAP:
-        key, element = below(schema.key, name), below(schema.element, name)
+        key, element = encoder(schema.key, style, name), encoder(schema.element, style, name)
         if schema.key is not None and schema.key.type is SchemaType.STRING and not schema.key.optional:
             return lambda value: {key(k): element(v) for k, v in check(value).items()}
         return lambda value: [[key(k), element(v)] for k, v in check(value).items()]
     if schema.type is SchemaType.STRUCT:
-        fields = [(f.name, below(f.schema, f.name)) for f in schema.fields]
+        fields = [(f.name, encoder(f.schema, style, f.name)) for f in schema.fields]
         return lambda value: {n: convert(check(value).get(n)) for n, convert in fields}
     return check
 
@@ -210,17 +208,7 @@ def decoder(schema: Schema | None, name: str = "", *, keep_null: bool = False) -
     """Return a function that converts parsed JSON to a value of the schema, or raises DataError on a mismatch."""
     if schema is None:
         return same
-    inner = _decoder(schema, name, keep_null)
-    default = None if keep_null else schema.default
-
-    def decode(value: Any) -> Any:
-        if value is None:
-            if default is None and not schema.optional:
-                raise mismatch(value, schema, name)
-            return default
-        return inner(value)
-
-    return decode
+    return _with_default(_decoder(schema, name, keep_null), None if keep_null else schema.default, schema, name)
 
 
 def _decoder(schema: Schema, name: str, keep_null: bool) -> Convert:
