@@ -24,13 +24,14 @@ from ottla._schemas.values import Branch, Convert
 Named = Mapping[str, Any]
 """The definitions of the named types, as `fastavro.parse_schema` collects them."""
 
-_PROMOTIONS: Final = {
+PROMOTIONS: Final = {
     "int": ("long", "double", "float"),
     "long": ("double", "float"),
     "float": ("double",),
     "string": ("bytes",),
     "bytes": ("string",),
 }
+"""By the writer's type, the other types that can read it, the preferred one first."""
 _encode_json: Final = fast_json.encoder(allow_nan=False)
 """Writes a class's `dict[str, Any]`. It rejects what JSON lacks, which would be read as another type."""
 _NAMED: Final = ("record", "enum", "fixed")
@@ -179,7 +180,7 @@ class Reading:
             same = [b for b in by_name.get(short_name(name), ()) if b["type"] == base]
             same = [b for b in same if base != "fixed" or b["size"] == one["size"]]
             same.sort(key=lambda branch: _name(branch) != name)
-            same += [b for wider in _PROMOTIONS.get(base, ()) for b in by_name.get(wider, ()) if b["type"] == wider]
+            same += [b for wider in PROMOTIONS.get(base, ()) for b in by_name.get(wider, ()) if b["type"] == wider]
             if not same:
                 names = " or ".join(map(_name, branches[:10]))
                 return Node("fail", label=f"was written as {name}, and the reader's schema has {names}")

@@ -10,7 +10,7 @@ from ottla._schemas.logical import NANOSECONDS, nanoseconds_of
 from ottla._schemas.types import US
 from ottla.connect.api import DataError
 from ottla.connect.convert.json_values import encoder
-from ottla.connect.convert.typed import to_type
+from ottla.connect.convert.typed import KINDS, to_type
 from ottla.connect.schema import (
     DATE_NAME,
     DECIMAL_NAME,
@@ -25,17 +25,6 @@ from ottla.connect.schema import (
 )
 
 NAMESPACE: Final = "io.confluent.connect.avro"
-_PRIMITIVES: Final = {
-    SchemaType.INT8: "int",
-    SchemaType.INT16: "int",
-    SchemaType.INT32: "int",
-    SchemaType.INT64: "long",
-    SchemaType.FLOAT32: "float",
-    SchemaType.FLOAT64: "double",
-    SchemaType.BOOLEAN: "boolean",
-    SchemaType.STRING: "string",
-    SchemaType.BYTES: "bytes",
-}
 _LOGICAL: Final = {
     DATE_NAME: "date",
     TIME_NAME: "time-millis",
@@ -69,7 +58,7 @@ class _Writer:
             raise DataError("a map with non-string keys cannot be written in Avro")
         if schema.type is SchemaType.STRUCT:
             return self._record(schema, extra)
-        name = _PRIMITIVES[schema.type]
+        name = KINDS[schema.type]
         if schema.type in (SchemaType.INT8, SchemaType.INT16):
             extra["connect.type"] = schema.type.value
         if (logical := _LOGICAL.get(schema.name or "")) is not None:

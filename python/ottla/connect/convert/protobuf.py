@@ -12,19 +12,14 @@ from google.protobuf import descriptor_pb2
 from ottla._schemas import protobuf_types
 from ottla._schemas.protobuf_imports import META
 from ottla.connect.api import DataError
+from ottla.connect.convert.typed import KINDS
 from ottla.connect.schema import DATE_NAME, DECIMAL_NAME, TIME_NAME, TIMESTAMP_NAME, UNIT, Field, Schema, SchemaType
 
 _FIELD: Final = descriptor_pb2.FieldDescriptorProto
 _TYPES: Final = {
-    SchemaType.INT8: _FIELD.TYPE_INT32,
-    SchemaType.INT16: _FIELD.TYPE_INT32,
-    SchemaType.INT32: _FIELD.TYPE_INT32,
-    SchemaType.INT64: _FIELD.TYPE_INT64,
-    SchemaType.FLOAT32: _FIELD.TYPE_FLOAT,
-    SchemaType.FLOAT64: _FIELD.TYPE_DOUBLE,
-    SchemaType.BOOLEAN: _FIELD.TYPE_BOOL,
-    SchemaType.STRING: _FIELD.TYPE_STRING,
-    SchemaType.BYTES: _FIELD.TYPE_BYTES,
+    schema_type: _FIELD.Type.Value(f"TYPE_{protobuf_types.SCALARS[kind].split()[0]}")
+    for schema_type, kind in KINDS.items()
+    if kind in protobuf_types.SCALARS
 }
 _MESSAGES: Final[Mapping[str | None, str]] = {
     TIMESTAMP_NAME: protobuf_types.TIMESTAMP,

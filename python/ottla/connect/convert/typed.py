@@ -44,7 +44,7 @@ Form = tuple[Schema, Convert | None]
 """A schema, and the function that converts a non-null value to it, if it needs one."""
 T = TypeVar("T", Schema, Field)
 
-_KINDS: Final[Mapping[SchemaType, Kind]] = {
+KINDS: Final[Mapping[SchemaType, Kind]] = {
     SchemaType.INT8: "int",
     SchemaType.INT16: "int",
     SchemaType.INT32: "int",
@@ -58,7 +58,7 @@ _KINDS: Final[Mapping[SchemaType, Kind]] = {
     SchemaType.MAP: "map",
     SchemaType.STRUCT: "record",
 }
-_SCHEMA_TYPES: Final = {kind: found for found, kind in _KINDS.items()}
+_SCHEMA_TYPES: Final = {kind: found for found, kind in KINDS.items()}
 _WRITTEN: Final = {
     "int8": SchemaType.INT8,
     "int16": SchemaType.INT16,
@@ -91,7 +91,7 @@ def _from(made: T, origin: Type | types.Field) -> T:
 
 
 def _type(schema: Schema) -> Type:
-    kind = _KINDS[schema.type]
+    kind = KINDS[schema.type]
     if schema.name == UNION:
         parts = tuple(msgspec.structs.replace(to_type(field.schema), nullable=False) for field in schema.fields)
         return Type("union", schema.optional, parts=parts, wire="union")

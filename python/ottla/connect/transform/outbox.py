@@ -6,9 +6,11 @@ import json
 import logging
 from dataclasses import dataclass, replace
 from datetime import datetime
-from typing import Annotated, Any, Final
+from typing import Annotated, Any
 
 from ottla._common.iso_times import parse_datetime
+from ottla._schemas.logical import LOGICAL
+from ottla._schemas.types import MS
 from ottla.connect.api import DataError, Header, Setting
 from ottla.connect.convert.logical import ms_of
 from ottla.connect.schema import Schema, struct
@@ -17,8 +19,6 @@ from ottla.connect.transform.inference import described
 from ottla.connect.transform.regex import check_regex, compile_regex, expand
 
 log = logging.getLogger("ottla.connect.transform")
-
-_PER_MS: Final = {"io.debezium.time.MicroTimestamp": 1000, "io.debezium.time.NanoTimestamp": 1_000_000}
 
 
 def _check_placements(entries: tuple[str, ...]) -> str | None:
@@ -145,4 +145,6 @@ class EventRouter(Transform[EventRouterConfig]):
 def _timestamp_ms(schema: Schema | None, value: Any) -> int | None:
     if isinstance(value, str | datetime):
         return ms_of(parse_datetime(value) if isinstance(value, str) else value)
-    return None if value is None else int(value) // _PER_MS.get((schema and schema.name) or "", 1)
+    logical = LOGICAL.get(schema.name if schema else None)
+    unit_ns = logical.unit_ns if logical and logical.kind == "local-timestamp" else MS
+    return None if value is None else int(value) * unit_ns // MS

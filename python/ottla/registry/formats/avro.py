@@ -8,18 +8,11 @@ from dataclasses import dataclass, field
 from functools import cached_property
 from typing import Any, Final
 
+from ottla._schemas.avro_plans import PROMOTIONS
 from ottla.registry.formats.base import DIFFERENCES_MAX, ParsedSchema, SchemaError
 from ottla.registry.records import from_json, to_json
 
 PRIMITIVES: Final = frozenset({"null", "boolean", "int", "long", "float", "double", "bytes", "string"})
-PROMOTIONS: Final = {
-    "int": ("long", "float", "double"),
-    "long": ("float", "double"),
-    "float": ("double",),
-    "string": ("bytes",),
-    "bytes": ("string",),
-}
-"""By the writer's type, the other types that can read it."""
 ATTRIBUTES: Final = {
     "record": ("doc", "fields"),
     "enum": ("doc", "symbols", "default"),
