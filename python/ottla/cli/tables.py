@@ -175,7 +175,7 @@ async def _sync(parts: Parts, texts: dict[str, str], servers: str, until_end: bo
     async with AsyncExitStack() as stack:
         if tolerance.topic:
             await tolerance.make_topic(producer := worker.producer_settings(texts, is_operator=True))
-            tolerance.producer = await stack.enter_async_context(Producer(producer))
+            tolerance.producer = await stack.enter_async_context(Producer(producer, linger_ms=0))
         consumer = await stack.enter_async_context(open_consumer(settings))
         runner = TopicSinkRunner(
             task,

@@ -140,7 +140,7 @@ async def replay(
     sent = failed = skipped = 0
     async with (
         deliver,
-        Producer(producer_settings) as producer,
+        Producer(producer_settings, linger_ms=0) as producer,
         Consumer(settings, enable_auto_commit=False) as consumer,
     ):
         await consumer.assign(list(left))

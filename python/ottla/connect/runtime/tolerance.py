@@ -57,6 +57,7 @@ class Tolerance:
         self._with_context: bool = config.get("errors.deadletterqueue.context.headers.enable", False)
         self._failures = 0
         self.producer: Producer | None = None
+        """Each dead letter is awaited, so it should not linger."""
 
     async def make_topic(self, settings: Mapping[str, str]) -> None:
         """Create the dead letter queue topic if it is missing, or raise `KafkaError`."""
