@@ -20,7 +20,7 @@ from msgspec.structs import replace
 
 from ottla._common.position import RESTORE_EPOCH_STEP
 from ottla._common.private_files import make_private
-from ottla._common.topics import TRANSACTION_STATE, is_internal, is_valid_name
+from ottla._common.topics import METADATA_PARTITION, TRANSACTION_STATE, is_internal, is_valid_name
 from ottla._native import RemoteUpload
 from ottla._objects.probe import probe
 from ottla._objects.store import ObjectMissing, StoreError
@@ -188,7 +188,8 @@ async def _restore(
     restored = plan.restored
     restored.cluster_id = dirs.cluster_id
     write_metadata(_restored_image(plan, dirs, generation), directory, dirs.node_id)
-    write_fork_id(directory, plan.first_producer_id)
+    for each in directory, directory / METADATA_PARTITION:
+        write_fork_id(each, plan.first_producer_id)
     # With a bucket, this run writes snapshots and manifests, from which another restore would take its settings.
     no_cleanup = {} if at_ms is None else {"log.retention.ms": "-1", "log.cleaner.enable": "false"}
     repairs = Repairs(restored, plan.ends(), plan.commits, plan.state.schema_ids)

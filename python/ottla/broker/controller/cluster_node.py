@@ -26,6 +26,7 @@ from ottla._protocol.messages.describe_quorum import DescribeQuorumRequest
 from ottla.broker.config import BrokerConfig
 from ottla.broker.config.roles import Membership
 from ottla.broker.controller import messages
+from ottla.broker.controller.fork import Fork
 from ottla.broker.controller.leader import KnownLeader
 from ottla.broker.controller.link import ControllerLink
 from ottla.broker.controller.listener_api import AdminApi
@@ -165,13 +166,16 @@ class ClusterNode:
         """The voters as last reported by another controller."""
         self._runtime: ControllerRuntime | None = None
         self._service: ControllerService | None = None
+        self._fork: Fork | None = None
         if security.listeners is not None:
-            self._runtime = self._make_runtime(config, metadata_log)
+            self._runtime = runtime = self._make_runtime(config, metadata_log)
+            self._fork = Fork(Path(metadata_log), lambda: runtime.quorum_status().log_end_offset > 0)
             self._tail = MetadataTail(self._runtime.snapshot_records, lambda: self._leader.node_id)
             self._service = ControllerService(
                 security.listeners,
                 self._runtime,
                 self._tail,
+                self._fork,
                 node_id=membership.node_id,
                 broker_listener_name=inter_broker_security(config).name,
                 cluster_id=lambda: self.cluster_id,
@@ -403,6 +407,7 @@ class ClusterNode:
             directory_id=self._directory_id,
             endpoints=self._membership.endpoints,
             features=supported_feature_ranges(),
+            fork_id=None if self._fork is None else self._fork.id,
         )
         try:
             welcome = decode_value(Welcome, await connection.call(messages.HELLO, encode_value(hello)))

@@ -50,6 +50,8 @@ class Hello(Struct, frozen=True, kw_only=True):
     """The sender's controller listeners. Empty for a broker-only node."""
     features: tuple[FeatureRange, ...] = ()
     """The feature levels that the sender's release supports."""
+    fork_id: int | None = None
+    """The restore that the sender's metadata log continues, or 0. None if the sender has no records in such a log."""
 
 
 class Welcome(Struct, frozen=True, kw_only=True):

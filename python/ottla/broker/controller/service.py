@@ -15,6 +15,7 @@ import trio
 from ottla._protocol.errors import MalformedMessage
 from ottla.broker.controller import messages
 from ottla.broker.controller.core.controller import REQUESTS
+from ottla.broker.controller.fork import Fork
 from ottla.broker.controller.messages import (
     Hello,
     MetadataRequest,
@@ -57,6 +58,7 @@ class ControllerService:
         listeners: ControllerListeners,
         runtime: ControllerRuntime,
         tail: MetadataTail,
+        fork: Fork,
         *,
         node_id: int,
         broker_listener_name: str,
@@ -70,6 +72,7 @@ class ControllerService:
         self._listeners = listeners
         self._runtime = runtime
         self._tail = tail
+        self._fork = fork
         self._node_id = node_id
         self._cluster_id = cluster_id
         self._leader_id = leader_id
@@ -178,6 +181,8 @@ class ControllerService:
             refusal = f"another node with id {hello.node_id} is running: give each node a unique node.id"
             # The other node with this id may have just been killed, so a retry can succeed.
             may_pass = hello.node_id != self._node_id
+        else:
+            refusal = self._check_fork(hello)
         if refusal is not None:
             log.warning("node_rejected", peer=caller.peer, node=hello.node_id, reason=refusal)
         else:
@@ -194,6 +199,16 @@ class ControllerService:
             may_pass=may_pass,
             voters=self._runtime.quorum.voters(),
         )
+
+    def _check_fork(self, hello: Hello) -> str | None:
+        """Return why a controller is on the other side of a restore, or None."""
+        try:
+            if self._fork.join(hello.fork_id):
+                for caller in [caller for _, callers in self._callers.values() for caller in callers]:
+                    caller.close("this controller has joined a restored cluster")  # they may be of the old one
+        except OSError as error:
+            return f"this controller cannot write its metadata directory: {error}"
+        return self._fork.refusal(hello.node_id, hello.fork_id)
 
     def _on_closed(self, caller: Caller) -> None:
         _, callers = self._callers.get(caller.node_id, ("", set()))

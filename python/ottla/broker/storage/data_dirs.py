@@ -32,7 +32,7 @@ SECURITY: Final = "security"
 UNFINISHED: Final = "restore-unfinished"
 """Marks a data directory whose restore has not finished. No node starts on it, and another restore may overwrite it."""
 FORK_ID: Final = "fork-id"
-"""Only in the log directories of a restored cluster: which restore their partitions continue."""
+"""Only in a restored cluster: which restore a log directory's partitions, or a metadata log, continue."""
 VOLUME_ENTRIES: Final = frozenset(
     {"lost+found", ".snapshot", ".snapshots", ".zfs", ".DS_Store", ".gitignore", ".gitkeep", ".keep"}
 )
@@ -139,6 +139,13 @@ def write_fork_id(log_dir: Path, fork_id: int) -> None:
     _replace(log_dir / FORK_ID, str(fork_id))
 
 
+def read_fork_id(directory: Path) -> int:
+    """Return the restore that a directory belongs to, 0 for none, or -1 if its file is corrupt. Blocking."""
+    path = directory / FORK_ID
+    found = path.read_bytes().strip() if os.path.exists(path) else b"0"
+    return int(found) if found.isdigit() else -1
+
+
 def check_fork_id(has_partitions: Mapping[Path, bool], fork_id: int) -> None:
     """Reject log directories with partitions from the other side of a restore, and mark those without any. Blocking.
 
@@ -153,13 +160,10 @@ def check_fork_id(has_partitions: Mapping[Path, bool], fork_id: int) -> None:
         InvalidDataDirectory, OSError: A directory cannot be used.
     """
     for log_dir, is_used in has_partitions.items():
-        path = log_dir / FORK_ID
-        found = path.read_bytes().strip() if os.path.exists(path) else b"0"
-        if found == b"%d" % fork_id:
+        if (found := read_fork_id(log_dir)) == fork_id:
             continue
         if is_used:
-            is_later = found.isdigit() and int(found) > fork_id
-            when = "a cluster that was restored from this one" if is_later else "before the cluster was restored"
+            when = "a cluster that was restored from this one" if found > fork_id else "before the cluster was restored"
             raise InvalidDataDirectory(
                 f"{log_dir} has partitions from {when}, and nothing was changed. They may have records that the "
                 "bucket lacks, which `ottla dump` prints. To add this node, start it on an empty directory"

@@ -2,17 +2,21 @@
 
 from __future__ import annotations
 
+import json
 import shutil
 from pathlib import Path
 
 import pytest
 
 import ottla
+from ottla._common.topics import METADATA_PARTITION
 from ottla._protocol.messages.streams_group_heartbeat import StreamsGroupHeartbeatRequest, Subtopology, Topology
 from ottla._protocol.versions import ApiKey
-from ottla.client import OffsetAndMetadata, ResourceType, TopicPartition
+from ottla.broker.controller.fork import Fork
+from ottla.client import NewTopic, OffsetAndMetadata, ResourceType, TopicPartition
 from ottla.client.sync import Admin, Consumer, Producer
 from ottla.offline.restore import restore
+from ottla.testing.cluster import LocalCluster
 from ottla.testing.embedded import BrokerFailed
 from ottla.testing.embedded_cluster import CONTROLLER_ID
 from tests.kit.buckets import (
@@ -20,6 +24,7 @@ from tests.kit.buckets import (
     LATEST_TIERED,
     TIERED,
     bucket_settings,
+    consume,
     listed,
     newest_snapshot,
     numbered,
@@ -29,6 +34,7 @@ from tests.kit.waiting import wait_until
 from tests.kit.wire import Wire
 
 ORDERS = TopicPartition("orders", 0)
+VOTERS = "controller.quorum.voters"
 
 
 def settings_in(directory: Path) -> dict[str, str]:
@@ -57,6 +63,59 @@ def test_an_old_broker_does_not_join_and_keeps_its_records(tmp_path: Path) -> No
         with ottla.embedded(tmp_path / "data", brokers=2, settings=settings) as new:
             produce(new.bootstrap_servers, "later", [b"x"])
             assert len(new.records("later")) == count
+
+
+@pytest.mark.soak
+def test_old_controllers_do_not_take_the_restored_one_back(tmp_path: Path) -> None:
+    """They are a majority of the old quorum, with a later epoch, and the restored node has its old id and address."""
+    settings = bucket_settings(tmp_path / "bucket")
+    with LocalCluster(tmp_path, settings=settings) as cluster:
+        first, *others = cluster.nodes.values()
+        with Admin(cluster.bootstrap_servers) as admin:
+            admin.topics.create([NewTopic(name="orders", configs=DISKLESS)])
+        produce(cluster.bootstrap_servers, "orders", numbered(3))
+        cluster.stop()
+        shutil.rmtree(first.data_dir)
+        restore(settings["ottla.remote.storage.url"], first.data_dir)
+        first.settings[VOTERS] = first.settings[VOTERS].partition(",")[0]
+        first.start()
+        for node in others:  # as dedicated controllers, which never look at the bucket
+            listener = node.settings["listeners"].partition(",")[2]
+            node.settings |= {"process.roles": "controller", "listeners": listener}
+            state = node.data_dir / METADATA_PARTITION / "quorum-state"  # as after many elections
+            state.write_text(json.dumps(json.loads(state.read_text()) | {"leaderEpoch": 50, "leaderId": -1}))
+            node.launch()
+        for node_id, node in enumerate(others, 2):
+            reason = f"the metadata of node {node_id} is from before the cluster was restored"
+            wait_until(lambda: reason in node.output_path.read_text(), first.output_path.read_text)  # noqa: B023
+        produce(first.bootstrap_servers, "orders", numbered(1, 3))
+        assert consume(first.bootstrap_servers, "orders", 4) == numbered(4)
+
+        # The remedy: an empty controller joins, and is still accepted once it has a log.
+        second = others[0]
+        second.kill()
+        shutil.rmtree(second.data_dir)
+        second.settings[VOTERS] = first.settings[VOTERS]
+        second.start()
+        with Admin(first.bootstrap_servers) as admin:
+            for topic in "a", "b":
+                admin.topics.create([NewTopic(name=topic)])
+                end = admin.cluster.describe_quorum().high_watermark
+                wait_until(lambda: any(o.log_end_offset >= end for o in admin.cluster.describe_quorum().observers))  # noqa: B023
+                if topic == "a":
+                    second.kill()
+                    second.start()
+
+
+def test_a_controller_stays_on_the_side_of_a_restore_that_filled_its_log(tmp_path: Path) -> None:
+    old, empty = Fork(tmp_path, lambda: True), Fork(tmp_path, lambda: False)
+    assert not old.join(7)
+    assert "this controller is from before" in (old.refusal(1, 7) or "")
+    assert [old.refusal(1, 0), old.refusal(1, None), empty.refusal(1, 0)] == [None] * 3
+    assert [empty.join(each) for each in (None, 0, 7, 8)] == [False, False, True, False]
+    restarted = Fork(tmp_path, lambda: True)
+    assert restarted.refusal(1, 7) is None
+    assert "node 1 is from before" in (restarted.refusal(1, 0) or "")
 
 
 def restored_with_lost_tail(directory: Path) -> dict[str, str]:
