@@ -22,13 +22,17 @@ def loads(data: bytes) -> Any:
         return json.loads(data)
 
 
-def encoder(*, allow_nan: bool) -> Callable[[Any], bytes]:
-    """Create a function that writes compact UTF-8 JSON.
+def encoder(*, allow_nan: bool, remedy: str = "") -> Callable[[Any], bytes]:
+    """Create a function that writes compact UTF-8 JSON. `remedy` ends its `TypeError` for an object that JSON lacks.
 
     The extension writes plain values. The rest goes to one instance of the C encoder that `JSONEncoder.encode` creates
     for every call.
     """
-    general = json.JSONEncoder(separators=(",", ":"), ensure_ascii=False, allow_nan=allow_nan)
+
+    def reject(value: Any) -> Any:
+        raise TypeError(f"Object of type {type(value).__name__} is not JSON serializable{remedy}")
+
+    general = json.JSONEncoder(separators=(",", ":"), ensure_ascii=False, allow_nan=allow_nan, default=reject)
     module: Any = json.encoder
     chunks = module.c_make_encoder(
         None, general.default, module.encode_basestring, None, ":", ",", False, False, allow_nan

@@ -99,6 +99,9 @@ def to_avro(type_: Type) -> str:
 
 def _to_avro(type_: Type, defined: set[str], where: str, *, null_first: bool = True) -> Any:
     branches = [_branch(part, defined, where) for part in (type_.parts if type_.kind == "union" else [type_])]
+    stored = [one if isinstance(one, str) else one.get("name", one["type"]) for one in branches]
+    if twice := [name for name in stored if stored.count(name) > 1]:
+        raise TypeError(f"{where}: Avro stores two types of this union as {twice[0]}. Use only one, or json_schema")
     if type_.nullable:
         branches.insert(0 if null_first else len(branches), "null")
     return branches if len(branches) > 1 else branches[0]

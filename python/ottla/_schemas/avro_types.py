@@ -10,7 +10,7 @@ from msgspec import UNSET
 from msgspec.structs import replace
 
 from ottla._schemas.logical import NANOSECONDS, precision_of
-from ottla._schemas.types import ANY, MS, US, Expansion, Field, Kind, Type, annotated, decimal_of, union_of
+from ottla._schemas.types import ANY, MS, US, Expansion, Field, Kind, Type, annotated, decimal_of, expanded, union_of
 
 _PRIMITIVES: Final[Mapping[str, Kind]] = {
     "boolean": "boolean",
@@ -36,7 +36,7 @@ AVRO_LOGICAL: Final[Mapping[tuple[str, str], Type]] = {
 
 def type_of_avro(avro: Any, named: Mapping[str, Any]) -> Type:
     """Translate a valid schema with full names. `named` has the definitions of the named types."""
-    return _Translation(named).type_of(avro, ())
+    return expanded(lambda expansion: _Translation(named, expansion).type_of(avro, ()))
 
 
 def is_recursive(type_: Type) -> bool:
@@ -44,8 +44,8 @@ def is_recursive(type_: Type) -> bool:
 
 
 class _Translation:
-    def __init__(self, named: Mapping[str, Any]) -> None:
-        self._named, self._expansion = named, Expansion()
+    def __init__(self, named: Mapping[str, Any], expansion: Expansion) -> None:
+        self._named, self._expansion = named, expansion
 
     def type_of(self, avro: Any, enclosing: tuple[str, ...]) -> Type:
         if self._expansion.is_exhausted(len(enclosing)):
@@ -61,6 +61,8 @@ class _Translation:
             if avro in enclosing:
                 return Type("recursion", name=avro)
             avro = self._named.get(avro) or {"type": avro}
+        if avro["type"] in ("record", "error") and self._expansion.is_repeated(avro["name"]):
+            return ANY
         found = self._plain(avro, enclosing)
         if found.kind == "any":
             return found

@@ -70,11 +70,11 @@ class Budget:
     """The bytes that values may expand to. Nulls, defaults and symbols take space in a column, but not in a record."""
 
     def __init__(self, size_bytes: int = EXPANDED_BYTES_MAX) -> None:
-        self._limit = self._left = size_bytes
+        self._limit, self.spent = size_bytes, 0
 
     def spend(self, size_bytes: int) -> None:
-        self._left -= size_bytes
-        if self._left < 0:
+        self.spent += size_bytes
+        if self.spent > self._limit:
             raise TooLarge(f"expands to more than {self._limit} bytes")
 
 

@@ -40,9 +40,13 @@ class Codec:
         raise NotImplementedError
 
     @property
-    def types(self) -> tuple[Type, ...]:
-        """The types that payloads can have, `type` first."""
-        return (self.type,)
+    def has_several_types(self) -> bool:
+        """Whether a Protobuf file has several messages that are no part of another one."""
+        return False
+
+    def version_of(self, written: Type) -> Type | None:
+        """Return the Protobuf file's version of a message, if it has one."""
+        return None
 
     def type_of(self, payload: bytes) -> Type:
         """Return the type of a payload. A Protobuf schema can have several."""

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from ottla._schemas.logical import LOGICAL, logical_type
 from ottla._schemas.resolution import has_columns, row_type
-from ottla._schemas.types import ANY, Expansion, Field, Kind, Type, annotated, union_of
+from ottla._schemas.types import ANY, Expansion, Field, Kind, Type, annotated, expanded, union_of
 
 _SCALARS: Final[Mapping[str, Kind]] = {"boolean": "boolean", "integer": "long", "number": "double", "string": "string"}
 _FORMATS: Final[Mapping[str, Kind]] = {
@@ -27,21 +27,24 @@ _OF_CONNECT: Final[Mapping[str, Kind]] = {
     "int64": "long",
 }
 _ALTERNATIVES: Final = ("anyOf", "oneOf", "then", "else", "dependentSchemas", "dependencies")
+_NESTING: Final = frozenset(("properties", "additionalProperties", "prefixItems", "allOf", *_ALTERNATIVES))
 _JSON_TYPES: Final = {bool: "boolean", int: "integer", float: "number", str: "string", type(None): "null"}
 
 
 def type_of_json_schema(document: Any, *, has_binary: bool = False) -> Type:
     """Translate a valid schema, whose references point into its `$defs`.
 
-    With `has_binary`, the format `binary`, which is pydantic's, stands for bytes.
+    With `has_binary`, it is the schema of a class: the format `binary`, which is pydantic's, stands for bytes.
     """
-    return _Translation(document, has_binary).type_of(document, (), "")
+    if has_binary:
+        return _Translation(document, True, Expansion()).type_of(document, (), "")
+    return expanded(lambda expansion: _Translation(document, False, expansion).type_of(document, (), ""))
 
 
 class _Translation:
-    def __init__(self, document: Any, has_binary: bool) -> None:
+    def __init__(self, document: Any, has_binary: bool, expansion: Expansion) -> None:
         self._definitions = document.get("$defs", {}) if isinstance(document, dict) else {}
-        self._has_binary, self._expansion = has_binary, Expansion()
+        self._has_binary, self._expansion = has_binary, expansion
 
     def type_of(self, node: Any, enclosing: tuple[str, ...], name: str) -> Type:
         """`enclosing` has the names of the enclosing definitions, and `name` is that of `node`, if it is one."""
@@ -53,7 +56,10 @@ class _Translation:
             name = re.sub(r"[^A-Za-z0-9_]", "_", key)
             if name in enclosing:
                 return Type("recursion", name=name)
-            found = self.type_of(self._definitions.get(key), (*enclosing, name), name)
+            target = self._definitions.get(key)
+            if isinstance(target, dict) and target.keys() & _NESTING and self._expansion.is_repeated(key):
+                return ANY
+            found = self.type_of(target, (*enclosing, name), name)
             return _combined([found, self._record(node, inner, "")]) if "properties" in node else found
         if "allOf" in node:
             own = {key: part for key, part in node.items() if key != "allOf"}
@@ -92,7 +98,8 @@ class _Translation:
         if kind == "array":
             items = [*node.get("prefixItems", ()), *([node["items"]] if node.get("items") else ())]
             is_uniform = bool(items) and all(item == items[0] for item in items)
-            return Type("array", parts=(self.type_of(items[0], enclosing, "") if is_uniform else ANY,))
+            element = self.type_of(items[0], enclosing, "") if is_uniform else ANY
+            return Type("array", parts=(element,), wire="tuple" * (bool(items) and not is_uniform))
         if (logical := _of_connect(node.get("title"), node.get("connect.parameters"))) is not None:
             return logical
         if kind == "integer" and _is_unsigned(node):
@@ -116,7 +123,7 @@ class _Translation:
         fields, required = [], set(node.get("required", ()))
         for key, part in sorted(parts, key=lambda item: int(item[1].get("connect.index", 0))):
             type_, default = self.type_of(part, enclosing, ""), part.get("default", UNSET)
-            if default is UNSET and key not in required and type_.kind in ("array", "map"):
+            if self._has_binary and default is UNSET and key not in required and type_.kind in ("array", "map"):
                 default = [] if type_.kind == "array" else {}  # the schema of a class omits a default factory
             fields.append(Field(key, type_, default))
         name = name or re.sub(r"[^A-Za-z0-9_]", "_", str(node.get("title", "")))

@@ -73,14 +73,14 @@ class Model:
         validate = partial(validate, strict=False) if own.is_strict else validate  # a keyword costs 10 %
         self.from_plain = _builder(kind, "pydantic", own.scalar_fields(), validate)
         self.from_json = own.validator.validate_json
-        self.to_json = lambda value: to_json(value, by_alias=True, warnings="error")
+        self.to_json = lambda value: to_json(value, by_alias=True, warnings="error", round_trip=own.parses_json)
 
     def prepare(self, value: Any) -> Any:
         """Check an instance, and apply the serializers of its class, if it has any."""
         self.check(value)
         if self._pydantic is None or self.is_direct:
             return value
-        return self._pydantic.serializer.to_python(value, by_alias=True, warnings="error")
+        return self._pydantic.serializer.to_python(value, by_alias=True, warnings="error", round_trip=self.parses_json)
 
     def dumped(self, value: Any) -> Any:
         """Return an instance as dicts, lists and scalars."""

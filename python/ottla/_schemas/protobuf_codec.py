@@ -17,8 +17,9 @@ from ottla._schemas.plan import PLAIN, Source, reader_of
 from ottla._schemas.protobuf import pool_of, read_indexes
 from ottla._schemas.protobuf_imports import META
 from ottla._schemas.protobuf_plans import Reading, Writing
-from ottla._schemas.protobuf_types import MESSAGES, SCALARS, type_of_message
-from ottla._schemas.types import Type
+from ottla._schemas.protobuf_types import MESSAGES, SCALARS, is_map, type_of_message
+from ottla._schemas.resolution import short_name
+from ottla._schemas.types import ANY, Type
 
 READERS_MAX: Final = 100
 """The limit for the message types of one file whose plans are kept."""
@@ -63,10 +64,16 @@ class ProtobufCodec(Codec):
     def type(self) -> Type:
         return self.type_of(b"\0")
 
-    @cached_property
-    def types(self) -> tuple[Type, ...]:
-        """The messages at the top level of the file."""
-        return tuple(self.type_at((at,)) for at in range(min(len(self._messages), 100)))
+    @property
+    def has_several_types(self) -> bool:
+        fields = ((message, field) for message in self._messages for field in message.fields)
+        elements = ((owner, f.message_type.fields[1] if is_map(f) else f) for owner, f in fields)
+        inner = {field.message_type for owner, field in elements if field.message_type is not owner}
+        return sum(message not in inner for message in self._messages) != 1
+
+    def version_of(self, written: Type) -> Type | None:
+        names = [message.name for message in self._messages]
+        return self.type_at((names.index(name),)) if (name := short_name(written.name)) in names else None
 
     def type_of(self, payload: bytes) -> Type:
         return self.type_at(read_indexes(payload)[0])
@@ -102,7 +109,22 @@ class ProtobufCodec(Codec):
 
     def writer(self, prefix: bytes = b"", source: Source = PLAIN) -> Write:
         root = Writing(source).message(self.message_type((0,)), source.model.type if source.model else None)
-        return source.writer("PROTOBUF", root, prefix + b"\0")
+        write = source.writer("PROTOBUF", root, prefix + b"\0")
+
+        def explained(value: Any) -> bytes:
+            try:
+                return write(value)
+            except ValueError as error:
+                found, type_ = re.search(r"'([\w.]+)' is null, which is not allowed", str(error)), self.type
+                for name in found[1].split(".") if found else ():
+                    fields = (type_.parts[0] if type_.parts else type_).fields
+                    type_ = next((field.type for field in fields if field.name == name), ANY)
+                if found and type_.parts:
+                    problem = "has a null element, which Protobuf cannot hold. Avro and JSON Schema can"
+                    raise ValueError(f"the field {found[1]!r} {problem}") from None
+                raise
+
+        return write if source.model else explained
 
 
 def to_protobuf(type_: Type) -> str:
@@ -129,6 +151,8 @@ def _add_message(file: Any, record: Type, imports: set[str]) -> None:
         where, type_ = f"{record.name}.{field.name}", field.type
         if not _NAME.fullmatch(field.name):
             raise TypeError(f"{where}: Protobuf allows only letters, digits and underscores in a name")
+        if type_.wire == "tuple":
+            raise TypeError(f"{where}: Protobuf has no tuples of mixed types. Use a class, or json_schema")
         made = message.field.add(name=field.name, number=number, label=_FIELD.LABEL_OPTIONAL)
         if type_.kind in ("array", "map"):
             made.label = _FIELD.LABEL_REPEATED

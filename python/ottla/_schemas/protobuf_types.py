@@ -15,7 +15,7 @@ from msgspec.structs import replace
 
 from ottla._schemas.logical import precision_of
 from ottla._schemas.protobuf_imports import META, built_in
-from ottla._schemas.types import ANY, Expansion, Field, Kind, Type, annotated
+from ottla._schemas.types import ANY, Expansion, Field, Kind, Type, annotated, expanded
 
 DECIMAL: Final = "confluent.type.Decimal"
 DATE: Final = "google.type.Date"
@@ -89,13 +89,15 @@ def is_map(field: Any) -> bool:
 
 def type_of_message(message_type: Any) -> Type:
     """Translate the descriptor of a message."""
-    return _record(message_type, Expansion(), ())
+    return expanded(lambda expansion: _record(message_type, expansion, ()))
 
 
 def _record(message_type: Any, expansion: Expansion, enclosing: tuple[str, ...]) -> Type:
     name = message_type.full_name
     if name in enclosing:
         return Type("recursion", name=name)
+    if expansion.is_repeated(name):
+        return ANY
     fields = []
     for field in message_type.fields:
         entry = field.message_type.fields_by_name if is_map(field) else None
@@ -142,4 +144,4 @@ def _element(field: Any, expansion: Expansion, enclosing: tuple[str, ...]) -> Ty
     if field.message_type.full_name in _LOGICAL:
         return Type(_LOGICAL[field.message_type.full_name], wire="message")
     found = _record(field.message_type, expansion, enclosing)
-    return replace(found, wire="group") if field.type == field.TYPE_GROUP else found
+    return replace(found, wire="group") if field.type == field.TYPE_GROUP and found is not ANY else found

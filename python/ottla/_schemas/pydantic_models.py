@@ -137,6 +137,7 @@ class PydanticType:
             return {"type": "string", "format": "local-" * (schema.get("tz_constraint") == "naive") + "date-time"}
 
         methods = {"decimal_schema": decimal_schema, "datetime_schema": datetime_schema}
+        methods["json_schema"] = lambda *_: {"type": "string"}  # a `pydantic.Json` is written as its text
         precise = type("Generator", (import_module("pydantic.json_schema").GenerateJsonSchema,), methods)
         return dict(self.adapter.json_schema(mode="serialization", schema_generator=precise))
 

@@ -16,13 +16,11 @@ _VALUE_BYTES: Final = 8
 _UNTYPED: Final = ("any", "recursion", "union")
 
 
-def size_check(type_: Type) -> Spend | None:
-    """Return a function that raises `TooLarge` if a value exceeds a budget, or None if no value can.
+def size_check(type_: Type) -> Spend:
+    """Return a function that spends a value's size, and raises `TooLarge` if that exceeds the budget.
 
     It takes the values of `Codec.read_branches`. The text and the bytes that a record itself holds do not count.
     """
-    if not _has_elements(type_) and _most_bytes(type_) <= 1 << 20:
-        return None
     size_bytes, more = _cost(type_)
 
     def spend(value: Any, budget: Budget) -> None:
@@ -33,24 +31,12 @@ def size_check(type_: Type) -> Spend | None:
     return spend
 
 
-def _inner(type_: Type) -> tuple[Type, ...]:
-    return (*type_.parts, *(field.type for field in type_.fields))
-
-
-def _has_elements(type_: Type) -> bool:
-    return type_.kind in ("array", "map", "any", "recursion") or any(map(_has_elements, _inner(type_)))
-
-
 def _own_bytes(type_: Type) -> int:
     """Return what a value takes without its inner values. A union becomes a struct with a field for each branch."""
     names = [field.name for field in type_.fields] or [part.name for part in type_.parts if type_.kind == "union"]
     defaults = [repr(field.default) for field in type_.fields if field.default not in (UNSET, None)]
     symbol_bytes = max(map(len, type_.symbols), default=0)
     return _VALUE_BYTES * len(names) + sum(map(len, (*names, *defaults))) + symbol_bytes
-
-
-def _most_bytes(type_: Type) -> int:
-    return _own_bytes(type_) + sum(map(_most_bytes, _inner(type_)))
 
 
 def _cost(type_: Type) -> tuple[int, Spend | None]:

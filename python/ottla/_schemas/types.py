@@ -6,7 +6,7 @@ The type of a class is translated the other way, into Avro and Protobuf.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from decimal import Context, Decimal
 from typing import Any, Final, Literal
 
@@ -23,6 +23,8 @@ US: Final = 1000
 MS: Final = 1000 * US
 """Units of time, in nanoseconds."""
 NODES_MAX: Final = 10_000
+REPEATS_MAX: Final = 1000
+"""The limit for further uses of named records. A schema with more has too many columns for a table."""
 DEPTH_MAX: Final = 40
 DECIMAL_BYTES_MAX: Final = 16 << 10
 """About 39 000 digits. Converting between bytes and digits takes quadratic time."""
@@ -93,13 +95,27 @@ NULL: Final = Type("null", nullable=True)
 class Expansion:
     """Limits the translation of a schema, whose named types can expand exponentially. The rest becomes `ANY`."""
 
-    def __init__(self) -> None:
-        self._left = NODES_MAX
+    def __init__(self, repeats: int = NODES_MAX) -> None:
+        self._left, self.repeats, self._names = NODES_MAX, repeats, set[str]()
+
+    def is_repeated(self, name: str) -> bool:
+        """Count a use of a named record. Return whether it is one too many."""
+        if name in self._names:
+            self.repeats -= 1
+            return self.repeats < 0
+        self._names.add(name)
+        return False
 
     def is_exhausted(self, depth: int) -> bool:
         """Count one more type."""
         self._left -= 1
         return self._left < 0 or depth > DEPTH_MAX
+
+
+def expanded(translate: Callable[[Expansion], Type]) -> Type:
+    """Translate a schema. If it repeats records too often, only the first use of each is expanded."""
+    found = translate(expansion := Expansion(REPEATS_MAX))
+    return found if expansion.repeats >= 0 else translate(Expansion(0))
 
 
 def union_of(branches: Sequence[Type], *, nullable: bool) -> Type:

@@ -207,6 +207,7 @@ class SinkRecord(ConnectRecord):
         original_topic: The topic that the record was read from, before transforms (KIP-793).
         original_partition: The partition that the record was read from, before transforms.
         consumed: The raw consumer record, which the runtime writes to the dead letter queue on failure.
+        expanded_bytes: About how much its schema adds to the record's size: names, symbols and defaults.
     """
 
     offset: int
@@ -214,6 +215,7 @@ class SinkRecord(ConnectRecord):
     original_topic: str
     original_partition: int
     consumed: Any = field(default=None, repr=False, compare=False)
+    expanded_bytes: int = field(default=0, repr=False, compare=False)
 
     @property
     def origin(self) -> TopicPartition:

@@ -21,6 +21,6 @@ def copy_sink(record: Any) -> Any:
     made.topic, made.partition, made.timestamp_ms = record.topic, record.partition, record.timestamp_ms
     made.key, made.key_schema, made.headers = record.key, record.key_schema, record.headers
     made.value, made.value_schema, made.consumed = record.value, record.value_schema, record.consumed
-    made.offset, made.timestamp_type = record.offset, record.timestamp_type
+    made.offset, made.timestamp_type, made.expanded_bytes = record.offset, record.timestamp_type, record.expanded_bytes
     made.original_topic, made.original_partition = record.original_topic, record.original_partition
     return made

@@ -41,6 +41,23 @@ class ServiceError(RetriableError):
     """A service that a converter needs is unavailable, or rejects its login. No record is skipped for that."""
 
 
+@dataclass(slots=True)
+class Poll:
+    """What the converters of a sink know about the records of its last poll.
+
+    Attributes:
+        unknown: The error for each schema id that the registry lacks, or None if the records are not from one poll. A
+            schema is registered before its records are written, so only a later poll can have valid ones.
+        expanded_bytes: The sum of `SinkRecord.expanded_bytes`.
+    """
+
+    unknown: dict[Any, str] | None = None
+    expanded_bytes: int = 0
+
+    def begin(self) -> None:
+        self.unknown, self.expanded_bytes = {}, 0
+
+
 class StageError(Exception):
     """The failure of a record at one pipeline stage. `__cause__` is the error of the converter or transform."""
 
@@ -182,6 +199,10 @@ class Converters:
         pairs = zip(ID_HEADERS, (self.value, self.key), strict=True)
         self._id_headers = {name for name, converter in pairs if hasattr(converter, "round_trip")}
         """The headers with a schema's id that the converters read."""
+        self.poll = Poll()
+        for converter in (self.key, self.value):
+            if isinstance(getattr(converter, "poll", None), Poll):
+                converter.poll = self.poll  # type: ignore[attr-defined]
 
     @staticmethod
     def _make(name: str, kind: Kind, connector: Mapping[str, str], worker: Mapping[str, str]) -> tuple[str, Converter]:
@@ -243,7 +264,7 @@ class Converters:
         made.offset, made.timestamp_ms = record.offset, record.timestamp_ms
         made.timestamp_type, made.consumed, made.headers = "CreateTime", record, ()
         stage, class_name = "KEY_CONVERTER", self._key_class
-        key, value, headers = record.key, record.value, record.headers
+        key, value, headers, before = record.key, record.value, record.headers, self.poll.expanded_bytes
         if headers and (ids := {name for name, _ in headers} & self._id_headers):
             if key is not None and ID_HEADERS[True] in ids:
                 key = framed(key, headers, is_key=True)
@@ -254,6 +275,7 @@ class Converters:
             made.key_schema, made.key = self.key.from_bytes(topic, key)
             stage, class_name = "VALUE_CONVERTER", self._value_class
             made.value_schema, made.value = self.value.from_bytes(topic, value)
+            made.expanded_bytes = self.poll.expanded_bytes - before
             for name, data in headers:
                 stage, class_name = "HEADER_CONVERTER", self._header_class
                 schema, found = self.header.from_bytes(topic, data)

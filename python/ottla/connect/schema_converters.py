@@ -29,7 +29,7 @@ from ottla.connect.convert.json_writer import writer
 from ottla.connect.convert.names import with_allowed_names
 from ottla.connect.convert.typed import connect_form, differences
 from ottla.connect.paths import local_path
-from ottla.connect.pipeline import ServiceError
+from ottla.connect.pipeline import Poll, ServiceError
 from ottla.connect.schema import PerSchema, Schema
 from ottla.connect.settings import other_security_keys, texts_of
 
@@ -105,6 +105,7 @@ class SchemaConverter:
         self._last: tuple[Schema | None, str, Write] = None, "", bytes
         self._local = PerSchema(self._local_codec)
         self._readers: dict[SchemaId, Read] = {}
+        self.poll = Poll()
         self.codec = lru_cache(CACHED_MAX)(self._codec)
         """Returns the codec for a schema id, or raises `DataError` or `ServiceError`."""
 
@@ -168,6 +169,15 @@ class SchemaConverter:
         return None
 
     def _codec(self, schema_id: SchemaId) -> Codec:
+        unknown = {} if self.poll.unknown is None else self.poll.unknown
+        if schema_id not in unknown:
+            try:
+                return self._load(schema_id)
+            except DataError as error:
+                unknown[schema_id] = str(error)
+        raise DataError(unknown[schema_id])
+
+    def _load(self, schema_id: SchemaId) -> Codec:
         kind = self._run(self._registry.schema_type(schema_id))
         if self.schema_type not in ("", kind):
             found = FORMAT_NAMES.get(kind, kind)
@@ -199,14 +209,14 @@ class SchemaConverter:
         elif is_json and self.schema_type:  # as in Confluent's converter, only the types are checked
             decode = partial(from_text, type_=ANY) if codec.has_connect_types else loads
         forms: dict[str, tuple[Schema | None, Callable[[Any], Any] | None]] = {}  # Protobuf has several messages
-        checks: dict[str, Spend | None] = {}
+        checks: dict[str, Spend] = {}
 
         def read(payload: bytes) -> tuple[Schema | None, Any]:
             value, type_ = decode(payload), codec.type_of(payload)
             if type_.name not in forms:
                 forms[type_.name], checks[type_.name] = connect_form(type_, is_json=is_json), size_check(type_)
-            if (check := checks[type_.name]) is not None:
-                check(value, Budget())
+            checks[type_.name](value, budget := Budget())
+            self.poll.expanded_bytes += budget.spent
             schema, convert = forms[type_.name]
             return schema, value if convert is None else convert(value)
 

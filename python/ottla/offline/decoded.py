@@ -192,30 +192,27 @@ class Rows:
     def _registered(self, schemas: Schemas, latest_id: int | None) -> Type:
         """Return the latest version of each kind of record. Without a subject, it has the fields of all versions."""
         found = _writers(schemas, self._sample)
-        latest = [] if latest_id is None else list(schemas.codec(latest_id).types)
-        inner = {
-            name for type_ in latest for field in type_.fields for name in _names(field.type) if name != type_.name
-        }
-        roots = [type_ for type_ in latest if type_.name not in inner]
+        codec = None if latest_id is None else schemas.codec(latest_id)
         is_whole = (
             sum(map(len, self._sample)) < SAMPLE_RECORDS and sum(b.nbytes for b in self._sample) < SAMPLE_BYTES_MAX
         )
-        if not is_whole and (len(roots) != 1 or len({type_.name for type_ in found if type_.wire}) > 1):
+        if not is_whole and (not codec or codec.has_several_types or len({type_.name for type_ in found if type_.wire}) > 1):
             with closing(self._records()) as batches:  # type: ignore[type-var]
                 found = _writers(schemas, batches) + found
-        if not latest or not found:
-            return latest[0] if latest else _merged(found)
-        if not has_columns(latest[0]):
-            return latest[0]
-        if not latest[0].wire:  # a JSON Schema has only its title as a name
-            others = [one for one in found if one.fields and one.connect_name not in ("", latest[0].connect_name)]
-            return _merged([*others, latest[0]]) if latest[0].fields else latest[0]
-        versions = tuple(branch for type_ in latest for branch in branches_of(type_))
-        kinds = latest[:1] if latest[0].wire != "message" else []
+        if codec is None:
+            return _merged(found)
+        if not has_columns(latest := codec.type) or not found:
+            return latest
+        if not latest.wire:  # a JSON Schema has only its title as a name
+            others = [one for one in found if one.fields and one.connect_name not in ("", latest.connect_name)]
+            return _merged([*others, latest]) if latest.fields else latest
+        kinds = [latest] if latest.wire != "message" else []
         for type_ in (branch for one in found for branch in branches_of(one) if branch.wire in ("record", "message")):
-            at = branch_for(type_, versions)
-            kinds += [type_] if at is None else [versions[at]] if type_.wire == "message" else []
-        return _merged(kinds or latest[:1])
+            if latest.wire == "message":
+                kinds.append(codec.version_of(type_) or type_)
+            elif branch_for(type_, branches_of(latest)) is None:
+                kinds.append(type_)
+        return _merged(kinds or [latest])
 
     def schema(self, metadata: Iterable[str]) -> Any:
         """Return the Arrow schema with the value's columns, and these of `METADATA` and `RAW`."""
@@ -367,10 +364,6 @@ def _writers(schemas: Schemas, batches: Iterable[Any]) -> list[Type]:
 
 def _has_logical(type_: Type) -> bool:
     return type_.connect_name in LOGICAL or any(_has_logical(field.type) for field in type_.fields)
-
-
-def _names(type_: Type) -> list[str]:
-    return [type_.name, *(part.name for part in type_.parts)]
 
 
 def _merged(types: Iterable[Type]) -> Type:

@@ -76,7 +76,11 @@ FLOAT: Final[Serde[float]] = _number("a float", ">f")
 """A big-endian 32-bit IEEE 754 number."""
 DOUBLE: Final[Serde[float]] = _number("a double", ">d")
 """A big-endian 64-bit IEEE 754 number."""
-JSON: Final[Serde[Any]] = Serde(fast_json.encoder(allow_nan=True), fast_json.loads)
+_REMEDY: Final = (
+    ". Give the store or the topic a serde for it, such as Materialized(value_serde=serializers.msgspec(TheClass)), or "
+    "serializers.pydantic for a pydantic model"
+)
+JSON: Final[Serde[Any]] = Serde(fast_json.encoder(allow_nan=True, remedy=_REMEDY), fast_json.loads)
 """Compact JSON in UTF-8, as the `json` module maps it."""
 LOSSLESS: Final = (STRING, JSON, LONG, BYTES, INTEGER, SHORT, DOUBLE)
 """The serdes that write the same bytes again after they have read them. For internal use."""

@@ -138,8 +138,12 @@ class KeyFields:
                 "the transform ReplaceField$Key. If the topic has unrelated keys, set on.key.change=continue"
             )
         learned = {name: kind or known.get(name, "") for name, kind in shape.items() if name in known or name in new}
-        if len(known) + len(learned) <= 2 * _KEY_FIELDS_MAX:
-            self.shape = known | learned
+        if len(known | learned) > _KEY_FIELDS_MAX:
+            raise DataError(
+                f"the keys have more than {_KEY_FIELDS_MAX} fields, such as {[*known | learned][-1][:100]!r}, so their "
+                "changes cannot be checked. To write them unchecked, set on.key.change=continue"
+            )
+        self.shape = known | learned
 
 
 def _kind(value: Any) -> str:

@@ -36,7 +36,8 @@ _LOGICAL: Final = {
 class _Writer:
     """A builder of one Avro schema. Each record type is defined once, and referenced by name after that."""
 
-    def __init__(self) -> None:
+    def __init__(self, keeps_precision: bool) -> None:
+        self._keeps_precision = keeps_precision
         self._written: dict[str, tuple[Field, ...]] = {}
         self._unnamed = 0
 
@@ -65,7 +66,9 @@ class _Writer:
             extra["logicalType"] = logical
             if schema.name == DECIMAL_NAME:
                 precision, scale = int(schema.parameters.get(PRECISION, "0")), int(schema.parameters.get(SCALE, "0"))
-                extra |= {"precision": max(64, precision, scale), "scale": scale}
+                if not (type_ := to_type(schema)).connect_name:  # it is from a format's own decimal
+                    precision = type_.precision
+                extra |= {"precision": max(self._keeps_precision * precision or 64, precision, scale), "scale": scale}
             elif schema.parameters.get(UNIT) == "us":
                 return {"type": "long", "logicalType": logical.replace("millis", "micros")}
         elif (logical := to_type(schema).logical) in NANOSECONDS:
@@ -111,10 +114,10 @@ class _Writer:
         return made
 
 
-def to_avro(schema: Schema) -> Any:
-    """Return the Avro schema in its JSON form.
+def to_avro(schema: Schema, *, keeps_precision: bool = False) -> Any:
+    """Return the Avro schema in its JSON form. Without `keeps_precision`, a decimal has at least 64 digits.
 
     Raises:
         DataError: Avro cannot express the schema.
     """
-    return _Writer().write(schema)
+    return _Writer(keeps_precision).write(schema)

@@ -13,6 +13,7 @@ import trio
 
 from ottla._common.position import Position, topic_id_text
 from ottla._common.topics import is_valid_name
+from ottla._schemas.values import EXPANDED_BYTES_MAX
 from ottla.client import Consumer, OffsetAndMetadata, TopicPartition, TopicView
 from ottla.client.lowlevel import check_positions
 from ottla.connect.api import ConnectError, SinkRecord, SinkTask
@@ -366,9 +367,13 @@ class SinkRunner:
         await self._tolerance.on_error(error, record, self._context.known_ids.get(record.topic))
 
     async def _put(self, read: Sequence[Any]) -> None:
-        records = []
+        records, poll = [], self._converters.poll
+        poll.begin()
         make = self._process if self._transforms else self._converters.from_kafka
-        for record in read:
+        for at, record in enumerate(read):
+            if poll.expanded_bytes > EXPANDED_BYTES_MAX:
+                self._unread(read[at:])
+                break
             try:
                 made = make(record)
             except StageError:
@@ -384,6 +389,14 @@ class SinkRunner:
         await self._deliver(records)
         if read:
             await self._worker.on_topics({record.topic for record in read})
+
+    def _unread(self, records: Sequence[Any]) -> None:
+        """Leave these records to the next poll. The records before them may still wait in the merge."""
+        firsts = {TopicPartition(record.topic, record.partition): record.offset for record in reversed(records)}
+        for partition in firsts.keys() & self._holds.keys():
+            self._offsets[partition] = OffsetAndMetadata(firsts[partition])
+            if partition in self._consumer.assignment():
+                self._consumer.seek(partition, firsts[partition])
 
     async def _deliver(self, records: Sequence[SinkRecord]) -> None:
         """Call `put` until it defers no records. A slow target then costs neither the membership nor the progress."""

@@ -15,6 +15,7 @@ import trio
 
 from ottla._common.position import Position
 from ottla._native import RecordSlice
+from ottla._schemas.values import EXPANDED_BYTES_MAX
 from ottla.client import EARLIEST, Consumer, OffsetsClient, TopicPartition
 from ottla.client.lowlevel import check_positions
 from ottla.connect.api import ConnectError, SinkRecord, SinkTask
@@ -256,11 +257,16 @@ class TopicSinkRunner:
 
     async def _put(self, batch: RecordSlice) -> bool:
         """Pass records to the task. Return False if a commit in between has voided the rest of them."""
+        (poll := self._parts.converters.poll).begin()
         if not len(self._parts.transforms) and await self._call(self._task.put_batch, batch, self._parts.converters):
             return True
         records: list[SinkRecord] = []
         failure: tuple[StageError, Any] | None = None
         for record in batch.records():
+            if poll.expanded_bytes > EXPANDED_BYTES_MAX:
+                if not await self._put_all(records):
+                    return False
+                records, poll.expanded_bytes = [], 0
             try:
                 made = self._process(record)
             except StageError:
@@ -274,13 +280,17 @@ class TopicSinkRunner:
                     continue
             if made is not None:
                 records.append(made)
+        if is_put := await self._put_all(records):
+            await self._on_failures([failure] if failure else [])
+        return is_put
+
+    async def _put_all(self, records: Sequence[SinkRecord]) -> bool:
         await self._put_converted(records)
         while self._task.postponed:
             await self._commit()
             if not self._partitions:
                 return False
             await self._put_converted(self._task.postponed)
-        await self._on_failures([failure] if failure else [])
         return True
 
     async def _put_converted(self, records: Sequence[SinkRecord]) -> None:

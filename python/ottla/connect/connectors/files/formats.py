@@ -191,7 +191,7 @@ def _avro(schema: Schema, values: Sequence[Any]) -> bytes:
     if schema.type is not SchemaType.STRUCT:
         schema, values = struct({"value": schema}), [{"value": value} for value in values]
     _check_avro_names(schema)
-    avro = json.dumps(to_avro(replace_schema(schema, optional=False)))
+    avro = json.dumps(to_avro(replace_schema(schema, optional=False), keeps_precision=True))
     texts = avro, '{"type":"map","values":"bytes"}', '"long"', '"bytes"'
     write, meta, long, data = (AvroCodec({"": text}).write for text in texts)
     sync = os.urandom(16)

@@ -94,7 +94,7 @@ class FilesTask(SinkTask[C]):
                 raise DataError("the record has no value (behavior.on.null.values=fail)")
         except DataError as error:
             self.context.report(record, error)
-        size_bytes = len(record.consumed.value or b"")
+        size_bytes = len(record.consumed.value or b"") + record.expanded_bytes
         batch.count, batch.size_bytes = batch.count + 1, batch.size_bytes + size_bytes
         self._size_bytes += size_bytes
         if batch.count >= self.config.flush_size:

@@ -25,7 +25,7 @@ from ottla.connect.connectors.iceberg.columns import KAFKA_NAMES, Footprint, che
 from ottla.connect.connectors.values import UNKNOWN
 
 KINDS_MAX: Final = 100
-GUIDS_MAX: Final = 100
+GUIDS_MAX: Final = 1000
 _EMPTY: Final = Type("record", fields=(UNKNOWN,))
 
 
@@ -57,9 +57,9 @@ class Layout(Struct, frozen=True):
             DataError: The columns would be invalid.
         """
         name, ranks = _kind_of(writer), dict(self.ranks)
-        if isinstance(schema_id, str) and len(ranks) < KINDS_MAX + GUIDS_MAX:
-            ranks.setdefault(schema_id, timestamp_ms)
-        rank = ranks.get(schema_id, timestamp_ms) if isinstance(schema_id, str) else schema_id
+        rank = ranks.setdefault(schema_id, timestamp_ms) if isinstance(schema_id, str) else schema_id
+        if len(ranks.keys() - self.kinds.keys() - {name}) > GUIDS_MAX:
+            raise ValueError(f"the topic has more than {GUIDS_MAX} schemas by GUID: write them with ids")
         old = self.kinds.get(name, writer)
         if rank is not None and rank < ranks.get(name, rank):
             writer = merged(writer, old, strict=True)
