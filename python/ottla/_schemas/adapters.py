@@ -5,13 +5,14 @@ An adapter is derived once for each writer's schema, and touches only the fields
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from datetime import timedelta
 from functools import partial
 from typing import Any, Final
 
 import msgspec
 
+from ottla._schemas.history import Numbers, is_reused
 from ottla._schemas.logical import LOGICAL, NANOSECONDS, logical_type, moment_of, reader_of
 from ottla._schemas.models import DURATION, Model
 from ottla._schemas.resolution import short_name
@@ -26,11 +27,11 @@ _PROMOTIONS: Final[Mapping[tuple[str, str], Convert]] = {
 }
 """Avro and Protobuf store both alike."""
 _DURATION_UNITS_NS: Final = {"io.debezium.time.MicroDuration": US, "io.debezium.time.NanoDuration": 1}
-Numbers = Callable[[str], Mapping[str, int]]
-"""Returns the numbers of a Protobuf message's fields by each name that they have had in the registry."""
+Subjects = Callable[[], Sequence[Numbers]]
+"""Returns the field numbers in each subject of the writer's Protobuf schema."""
 
 
-def adapter_of(written: Type, model: Model, format: str, numbers: Numbers) -> Convert | None:
+def adapter_of(written: Type, model: Model, format: str, numbers: Subjects) -> Convert | None:
     """Return the conversion for the values of a writer's type, or None if they need none. It raises `ValueError`."""
     convert = _Adapters(model, format, numbers).of(written, model.type)
     return convert and partial(_within, "", convert)
@@ -50,7 +51,7 @@ def _then(first: Convert | None, second: Convert | None) -> Convert | None:
 
 
 class _Adapters:
-    def __init__(self, model: Model, format: str, numbers: Numbers) -> None:
+    def __init__(self, model: Model, format: str, numbers: Subjects) -> None:
         self._model, self._format, self._numbers = model, format, numbers
         self._written: dict[str, Type] = {}
         self._wanted: dict[str, Type] = {}
@@ -192,7 +193,7 @@ def _field_names(record: Type) -> set[str]:
     return {field.name for field in record.fields}
 
 
-def _renamed(written: Type, wanted: Type, registered: Numbers) -> dict[str, Field]:
+def _renamed(written: Type, wanted: Type, registered: Subjects) -> dict[str, Field]:
     """Return the message's fields that a class has under another name, by that name.
 
     A name has the number that it has in another version of the message. Otherwise a class numbers its fields in order,
@@ -207,12 +208,15 @@ def _renamed(written: Type, wanted: Type, registered: Numbers) -> dict[str, Fiel
     missing = [field for field in wanted.fields if field.name not in names]
     if not (left and missing):
         return {}
-    numbers, own = dict(registered(written.name)), {field.name: field.number for field in written.fields}
+    subjects, own = registered(), {field.name: field.number for field in written.fields}
+    numbers = {name: number for subject in subjects for name, number in subject.of(written.name).by_name.items()}
     is_in_order = all((numbers | own).get(name, position) == position for name, position in positions.items())
     found = {}
     for field in missing:
         old = left.pop((positions if is_in_order else numbers).get(field.name, 0), None)
-        if old is not None and _is_compatible(old.type, field.type):
+        if old is None or is_reused(subjects, written.name, old.number, old.name, field.name):
+            continue
+        if _is_compatible(old.type, field.type):
             if field.name not in numbers and len(wanted.fields) < len(written.fields):
                 raise Mismatch(
                     f"has no field {field.name!r}, and the class {wanted.name} has that at the number of {old.name!r}: "

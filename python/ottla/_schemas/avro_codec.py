@@ -70,7 +70,7 @@ class AvroCodec(Codec):
 
     @cached_property
     def type(self) -> Type:
-        return type_of_avro(self._schema, self._named)
+        return self._revise(type_of_avro(self._schema, self._named))
 
     @cached_property
     def read_branches(self) -> Read:

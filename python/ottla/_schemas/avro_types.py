@@ -76,7 +76,9 @@ class _Translation:
         match base := avro["type"]:
             case "record" | "error":
                 inner = (*enclosing, avro["name"])
-                return Type("record", fields=tuple(_field(f, self.type_of(f["type"], inner)) for f in avro["fields"]))
+                names = {field["name"] for field in avro["fields"]}
+                fields = (_field(field, self.type_of(field["type"], inner), names) for field in avro["fields"])
+                return Type("record", fields=tuple(fields))
             case "array" | "map":
                 element = self.type_of(avro["items" if base == "array" else "values"], (*enclosing, ""))
                 return Type("array" if base == "array" else "map", parts=(element,))
@@ -94,8 +96,9 @@ class _Translation:
         return AVRO_LOGICAL.get((base, str(avro.get("logicalType")))) or Type(_PRIMITIVES[base])
 
 
-def _field(avro: Mapping[str, Any], type_: Type) -> Field:
-    return Field(avro["name"], type_, _default(avro.get("default", UNSET), type_), tuple(avro.get("aliases", ())))
+def _field(avro: Mapping[str, Any], type_: Type, names: set[str]) -> Field:
+    aliases = tuple(name for name in avro.get("aliases", ()) if name not in names)  # a field's own name counts first
+    return Field(avro["name"], type_, _default(avro.get("default", UNSET), type_), aliases)
 
 
 def _default(value: Any, type_: Type) -> Any:

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from copy import copy
 from functools import cached_property
 from typing import Any, ClassVar, Final, Protocol
 
 from ottla._schemas.plan import PLAIN, Source
 from ottla._schemas.shown import from_shown, to_shown
 from ottla._schemas.types import Type
-from ottla._schemas.values import Convert, Converter, from_text
+from ottla._schemas.values import Convert, Converter, from_text, same
 
 FORMAT_NAMES: Final = {"AVRO": "Avro", "JSON": "JSON Schema", "PROTOBUF": "Protobuf"}
 Write = Callable[[Any], bytes]
@@ -33,6 +34,15 @@ class Codec:
     """Whether `read` converts JSON values that Connect has written for its logical types."""
     has_only_types = False
     """Whether this is a JSON Schema that says no more about a value than its `type` does."""
+    _revise: Callable[[Type], Type] = staticmethod(same)
+
+    def revised(self, revise: Callable[[Type], Type]) -> Codec:
+        """Return a copy of an Avro or Protobuf codec whose types have passed through a function."""
+        made = copy(self)
+        made._revise = revise
+        for cached in ("type", "_types", "_to_shown"):
+            vars(made).pop(cached, None)
+        return made
 
     @cached_property
     def type(self) -> Type:

@@ -104,13 +104,23 @@ class Registry:
         return int((yield from self._call(f"{_subject_path(subject)}/versions/latest"))["id"])
 
     def version_ids(self, subject: str) -> Operation[list[int]]:
-        """Return the ids of a subject's versions, oldest first, or none if there is no such subject. Not cached."""
+        """Return the ids of a subject's versions, oldest first, or none if there is no such subject. Not cached.
+
+        It raises `ValueError` for more than `VERSIONS_MAX`, because any of them may be needed.
+        """
         try:
             latest = yield from self._call(f"{_subject_path(subject)}/versions/latest")
         except ValueError:
             return []
-        ids = []
-        for version in range(max(1, latest["version"] - VERSIONS_MAX), latest["version"]):
+        ids, earlier = [], list(range(1, min(latest["version"], VERSIONS_MAX + 1)))
+        if len(earlier) == VERSIONS_MAX:
+            numbers = yield from self._request(f"{_subject_path(subject)}/versions?deleted=true", None, list)
+            if len(earlier := [int(number) for number in numbers if number < latest["version"]]) >= VERSIONS_MAX:
+                raise ValueError(
+                    f"the subject {subject} has more than {VERSIONS_MAX} versions: permanently delete those that no "
+                    "record has"
+                )
+        for version in earlier:
             with suppress(ValueError):  # it was deleted permanently; records outlive a soft deletion
                 found = yield from self._call(f"{_subject_path(subject)}/versions/{version}?deleted=true")
                 ids.append(int(found["id"]))

@@ -22,6 +22,7 @@ from ottla._common.extras import MissingExtra, needs_extra
 from ottla._schemas.client import run
 from ottla._schemas.core import Operation, Registry, RequestRejected
 from ottla._schemas.framing import SchemaId, is_framed, split_id, with_id
+from ottla._schemas.history import Histories, Numbers
 from ottla._schemas.pending import DEFERS, LOOKUP_TIMEOUT_S, RegistryUnavailable, SchemaPending
 from ottla._schemas.values import to_text
 
@@ -37,9 +38,6 @@ UNKNOWN_FOR_S: Final = 5.0
 """The time for which an unknown or unusable schema is not requested again."""
 UNKNOWN_KEYS_MAX: Final = 10
 """While this many ids count as unknown, no further id of a key is requested."""
-SUBJECTS_MAX: Final = 5
-RELATED_MAX: Final = 50
-"""The limits for the subjects of one schema, and for their versions, that are searched for a renamed field."""
 SCHEMA_BYTES_MAX: Final = 4 << 20
 
 T = TypeVar("T")
@@ -88,7 +86,8 @@ class Schemas:
         self._results: dict[Hashable, Any] = {}
         self._unknown: dict[Hashable, tuple[float, str]] = {}
         self._in_flight: dict[Hashable, tuple[Future[Any], int, float]] = {}
-        self._has_warned = False
+        self._has_warned, self._subject = False, subject
+        self._histories = Histories(self.run, self.registry, self._usable)
 
     def run(self, operation: Operation[T]) -> T:
         """Run an operation of `registry()`. Blocking."""
@@ -104,31 +103,34 @@ class Schemas:
         found: Codec | None = self._results.get(schema_id)
         return found or self.cached(schema_id, partial(self._load, schema_id))
 
-    def related(self, schema_id: SchemaId, text: str | None = None) -> list[Codec]:
-        """Return the recent Protobuf schemas in the subjects of a schema, oldest first, or only those with this text.
+    def _usable(self, schema_id: SchemaId) -> Codec | None:
+        with suppress(ValueError):
+            return self.codec(schema_id)
+        return None
 
-        A registry that does not tell them, for example because of its ACLs, gives none.
-        """
+    def revised(self, schema_id: SchemaId, subject: str) -> Codec:
+        """Like `codec`, for a reader that resolves the versions of a topic's subject. See `Histories.revised`."""
+        load = partial(self._histories.revised, self.codec(schema_id), schema_id, subject)
+        return self.cached((schema_id, "revised", subject), load)
 
-        def ids() -> Operation[list[int]]:
-            registry, found = self.registry(), list[int]()
+    def numbers(self, schema_id: SchemaId) -> list[Numbers]:
+        """Return the field numbers in each subject of a Protobuf schema."""
+        subjects, versions = self._histories.subjects(schema_id, self._subject), self._histories.versions
+        return self.cached((schema_id, None), lambda: [Numbers(versions(one, schema_id)) for one in subjects])
+
+    def with_text(self, schema_id: SchemaId, text: str) -> Codec | None:
+        """Return the Protobuf schema with this text in the subjects of another one. Only a registry can parse it."""
+
+        def find(subject: str) -> Operation[int | None]:
             with suppress(ValueError, RequestRejected):
-                for subject in (yield from registry.subjects_of(schema_id))[:SUBJECTS_MAX]:
-                    if text is None:
-                        found += yield from registry.version_ids(subject)
-                    else:
-                        with suppress(ValueError):
-                            found.append((yield from registry.schema_id(subject, text, "PROTOBUF", register=False)))
-            return found[-RELATED_MAX:]
+                return (yield from self.registry().schema_id(subject, text, "PROTOBUF", register=False))
+            return None
 
-        def load() -> list[Codec]:
-            codecs = []
-            for one in self.run(ids()):
-                with suppress(ValueError):
-                    codecs.append(self.codec(one))
-            return codecs
+        def load() -> list[Codec | None]:
+            ids = filter(None, map(self.run, map(find, self._histories.subjects(schema_id, self._subject))))
+            return [next(map(self._usable, ids), None)]
 
-        return self.cached((schema_id, text), load)
+        return self.cached((schema_id, text), load)[0]
 
     def read(self, data: bytes) -> Any:
         """Decode a key or a value in Confluent's wire format."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 import base64
 import re
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from functools import cached_property
 from typing import Any, Final
 
@@ -14,10 +15,10 @@ from ottla._schemas import protobuf_types
 from ottla._schemas.codec import Codec, Read, Write
 from ottla._schemas.models import OBJECT
 from ottla._schemas.plan import PLAIN, Source, reader_of
-from ottla._schemas.protobuf import pool_of, read_indexes
+from ottla._schemas.protobuf import is_map, pool_of, read_indexes
 from ottla._schemas.protobuf_imports import META
 from ottla._schemas.protobuf_plans import Reading, Writing
-from ottla._schemas.protobuf_types import MESSAGES, SCALARS, is_map, type_of_message
+from ottla._schemas.protobuf_types import MESSAGES, SCALARS, type_of_message
 from ottla._schemas.resolution import short_name
 from ottla._schemas.types import ANY, Type
 
@@ -46,7 +47,6 @@ class ProtobufCodec(Codec):
         self._pool = pool_of(files)
         described = self._pool.FindFileByName(files[-1].name).message_types_by_name
         self._messages = [described[message.name] for message in files[-1].message_type]
-        self._types: dict[tuple[int, ...], Type] = {}
         self._readers: dict[tuple[int, ...], Read] = {}
         self.read = self._read
 
@@ -78,22 +78,20 @@ class ProtobufCodec(Codec):
     def type_of(self, payload: bytes) -> Type:
         return self.type_at(read_indexes(payload)[0])
 
+    @cached_property
+    def _types(self) -> dict[tuple[int, ...], Type]:
+        return {}
+
     def type_at(self, path: tuple[int, ...]) -> Type:
         if path not in self._types:
-            self._types[path] = type_of_message(self.message_type(path))
+            self._types[path] = self._revise(type_of_message(self.message_type(path)))
         return self._types[path]
 
-    def field_numbers(self, message: str) -> dict[str, int]:
-        """Return the numbers of a message's fields by name, or none if there is no message with this full name."""
-        try:
-            return {field.name: field.number for field in self._pool.FindMessageTypeByName(message).fields}
-        except KeyError:
-            return {}
-
-    def reader_for(self, written: Any) -> Read:
-        """Like `message_reader`, for the descriptor of another version of a message. May raise `KeyError`."""
-        own = self._pool.FindMessageTypeByName(written.full_name)
-        return reader_of("PROTOBUF", Reading(written.file.pool).message(own))
+    def message_named(self, name: str) -> Any:
+        """Return the descriptor of a message by its full name, or None."""
+        with suppress(KeyError):
+            return self._pool.FindMessageTypeByName(name)
+        return None
 
     def message_reader(self, path: tuple[int, ...]) -> Read:
         """Return the reader for the messages of one type, without their position."""

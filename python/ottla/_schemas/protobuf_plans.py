@@ -13,7 +13,8 @@ from google.protobuf import descriptor_pb2
 from msgspec import UNSET
 
 from ottla._schemas.plan import Node, Part, Source, calling
-from ottla._schemas.protobuf_types import JSON_MESSAGES, MESSAGES, WRAPPERS, is_map
+from ottla._schemas.protobuf import is_map
+from ottla._schemas.protobuf_types import JSON_MESSAGES, MESSAGES, WRAPPERS
 from ottla._schemas.types import Type
 from ottla._schemas.values import Convert, Converter, key_text
 

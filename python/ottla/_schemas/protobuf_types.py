@@ -14,6 +14,7 @@ from msgspec import UNSET
 from msgspec.structs import replace
 
 from ottla._schemas.logical import precision_of
+from ottla._schemas.protobuf import is_map
 from ottla._schemas.protobuf_imports import META, built_in
 from ottla._schemas.types import ANY, Expansion, Field, Kind, Type, annotated, expanded
 
@@ -81,10 +82,6 @@ def set_params(options: Any, params: Mapping[str, str]) -> None:
     holder = _options_class()()
     holder.meta.params.update(params)
     options.MergeFromString(holder.SerializeToString(deterministic=True))
-
-
-def is_map(field: Any) -> bool:
-    return field.message_type is not None and bool(field.message_type.GetOptions().map_entry)
 
 
 def type_of_message(message_type: Any) -> Type:

@@ -36,11 +36,15 @@ def counterpart(field: Field, record: Type) -> Field | None:
 def counterparts(fields: tuple[Field, ...], record: Type) -> list[Field | None]:
     """Like `counterpart`, for several fields."""
     by_name = {field.name: field for field in record.fields}
-    by_number = {field.number: field for field in record.fields if field.number}
+    if not any(field.number for field in record.fields) or not any(field.number for field in fields):
+        return [next((by_name[name] for name in (f.name, *f.aliases) if name in by_name), None) for f in fields]
+    # A name at its own number counts first, because generations change if versions are deleted from the registry.
+    named = {(field.name, field.number) for field in fields}
+    by_number = {(f.number, f.generation): f for f in record.fields if (f.name, f.number) not in named}
     return [
-        by_number.get(field.number)
-        if field.number and by_number
-        else by_name.get(field.name) or next((by_name[name] for name in field.aliases if name in by_name), None)
+        own
+        if (own := by_name.get(field.name)) and field.number in (0, own.number)
+        else by_number.get((field.number, field.generation) if field.number else (-1, 0))
         for field in fields
     ]
 
@@ -130,19 +134,25 @@ def _record(old: Type, new: Type, strict: bool) -> Type:
     if short_name(old.name) != short_name(new.name):  # the numbers of different messages are unrelated
         old, new = unnumbered(old), unnumbered(new)
     fields, added = {field.name: field for field in old.fields}, []
+    taken = {field.name: field.number for field in new.fields}
+    moved = {name: field for field in old.fields for name in field.earlier}
     for field, before in zip(new.fields, counterparts(new.fields, old), strict=True):
         try:
+            if strict and moved.get(field.name, before) is not before:
+                raise Mismatch(
+                    f"is new, but the values that were written with its name are already in {moved[field.name].name!r}, "
+                    "by an earlier alias: sync to a new location"
+                )
             if before is None:
                 added.append(field)
             elif before != field:
-                aliases = tuple(dict.fromkeys(field.aliases + before.aliases))
-                fields[before.name] = replace(
-                    field, type=merged(before.type, field.type, strict=strict), aliases=aliases
-                )
+                aliases = tuple(name for name in dict.fromkeys(field.aliases + before.aliases) if name not in taken)
+                names = dict.fromkeys(() if field.number else (*before.earlier, *field.earlier, before.name))
+                type_, earlier = merged(before.type, field.type, strict=strict), tuple(n for n in names if n != field.name)
+                fields[before.name] = replace(field, type=type_, aliases=aliases, earlier=earlier)
         except Mismatch as error:
             error.path.insert(0, field.name)
             raise
-    taken = {field.name: field.number for field in new.fields}
     kept = [  # a name that has moved to another number belongs to the newer field
         field if taken.get(field.name, field.number) == field.number else replace(field, name=f"{name}_{field.number}")
         for name, field in fields.items()

@@ -45,6 +45,10 @@ class Field(Struct, frozen=True, omit_defaults=True):
     """The number of a Protobuf field, which identifies it in all versions of its message."""
     oneof: str = ""
     """The Protobuf oneof that the field is a member of."""
+    generation: int = 0
+    """Tells apart the Protobuf fields that have had the same number. See `history.Numbers`."""
+    earlier: tuple[str, ...] = ()
+    """In a merged Avro type, the other names that values of the field were written with."""
 
 
 class Type(Struct, frozen=True, omit_defaults=True):

@@ -5,7 +5,6 @@ from __future__ import annotations
 import base64
 import json
 from collections.abc import Callable, Mapping
-from contextlib import suppress
 from functools import partial
 from typing import Any, TypeVar
 
@@ -13,10 +12,11 @@ from ottla._native import SchemaReader
 from ottla._schemas.adapters import adapter_of
 from ottla._schemas.codec import Codec, Write
 from ottla._schemas.framing import SchemaId, split_id, taking_ids, with_id
+from ottla._schemas.history import is_reused
 from ottla._schemas.logical import JSON_NAME
 from ottla._schemas.lookup import CACHED_MAX, Schemas
 from ottla._schemas.models import Model
-from ottla._schemas.plan import PLAIN, Source
+from ottla._schemas.plan import Source, reader_of
 
 F = TypeVar("F")
 Writer = Callable[[Codec, bytes], Write]
@@ -132,7 +132,7 @@ def functions(schemas: Schemas, kind: str, schema: Any, subject: str | None, aut
     if not is_class(schema):
         register = None if (text := text_of(schema)) is None else registering(text)
         read = _deserializer(schemas, partial(_plain_reader, schemas, text))
-        return Serializer(schemas, subject, None, register, writer(PLAIN)), read
+        return Serializer(schemas, subject, None, register, writer(Source())), read
     if kind == "PROTOBUF" and hasattr(schema, "DESCRIPTOR"):
         return _generated(schemas, schema, subject, auto_register)
     model = Model(schema)
@@ -157,20 +157,32 @@ def _text(model: Model, kind: str) -> str:
 
 def _plain_reader(schemas: Schemas, text: str | None, id_: SchemaId, path: tuple[int, ...]) -> Steps:
     codec: Any = schemas.codec(id_)
-    read = codec.message_reader(path) if path else codec.read
-    own: list[Any] = schemas.related(id_, text) if path and text else []  # only a registry can parse the text
-    with suppress(IndexError, KeyError):
-        read = own[0].reader_for(codec.message_type(path))
-    return read, None
+    if not path:
+        return codec.read, None
+    registered: Any = schemas.with_text(id_, text) if text else None
+    written = codec.message_type(path)
+    if (own := registered and registered.message_named(written.full_name)) is None:
+        return codec.message_reader(path), None
+    from ottla._schemas.protobuf_plans import Reading
+
+    read = reader_of("PROTOBUF", Reading(written.file.pool).message(own))
+    return _reconciled(schemas, id_, written, own, read, checks_ranges=False)
+
+
+def _reconciled(schemas: Schemas, id_: SchemaId, written: Any, own: Any, read: Any, *, checks_ranges: bool) -> Steps:
+    """Return the steps for a reader that takes a message of another version by its own field numbers."""
+    from ottla._schemas.protobuf import reconciler
+
+    def is_other(old: Any, new: Any) -> bool:
+        return is_reused(schemas.numbers(id_), old.containing_type.full_name, old.number, old.name, new.name, new)
+
+    prepare = reconciler(written, own, is_other, checks_ranges=checks_ranges)
+    return read if prepare is None else lambda data, start: read(prepare(data[start:]), 0), None
 
 
 def _class_reader(schemas: Schemas, model: Model, id_: SchemaId, path: tuple[int, ...]) -> Steps:
-    def numbers(message: str) -> dict[str, int]:
-        versions: list[Any] = schemas.related(id_)
-        return {name: number for version in versions for name, number in version.field_numbers(message).items()}
-
     codec: Any = schemas.codec(id_)
-    adapt = adapter_of(codec.type_at(path) if path else codec.type, model, codec.format, numbers)
+    adapt = adapter_of(codec.type_at(path) if path else codec.type, model, codec.format, partial(schemas.numbers, id_))
     read = codec.message_reader(path) if path else codec.reader(names_records=True)
     if adapt is not None:
         return read, lambda value: model.from_plain(adapt(value))
@@ -223,9 +235,9 @@ def _generated(schemas: Schemas, kind: Any, subject: str | None, auto_register: 
 
     def reader(schema_id: SchemaId, path: tuple[int, ...]) -> Steps:
         codec: Any = schemas.codec(schema_id)
-        if (written := codec.message_type(path).full_name) != name:
-            raise ValueError(f"the record holds the message {written}, not {name}")
-        return read, None
+        if (written := codec.message_type(path)).full_name != name:
+            raise ValueError(f"the record holds the message {written.full_name}, not {name}")
+        return _reconciled(schemas, schema_id, written, kind.DESCRIPTOR, read, checks_ranges=True)
 
     def writer(_: Codec, prefix: bytes) -> Write:
         return partial(write, prefix + indexes)

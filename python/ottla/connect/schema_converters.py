@@ -18,6 +18,7 @@ from ottla._schemas.client import run
 from ottla._schemas.codec import FORMAT_NAMES, Codec
 from ottla._schemas.core import Operation, Registry, RequestRejected, url_problem
 from ottla._schemas.framing import SchemaId, split_id, with_id
+from ottla._schemas.history import Histories
 from ottla._schemas.lookup import CACHED_MAX, codec_of
 from ottla._schemas.sizes import Spend, size_check
 from ottla._schemas.subjects import subject_for
@@ -104,10 +105,13 @@ class SchemaConverter:
         """By schema and topic."""
         self._last: tuple[Schema | None, str, Write] = None, "", bytes
         self._local = PerSchema(self._local_codec)
-        self._readers: dict[SchemaId, Read] = {}
+        self._readers: dict[tuple[SchemaId, str], Read] = {}
         self.poll = Poll()
         self.codec = lru_cache(CACHED_MAX)(self._codec)
         """Returns the codec for a schema id, or raises `DataError` or `ServiceError`."""
+        self.revised = lru_cache(CACHED_MAX)(self._revised)
+        """Like `codec`, for the records of a topic. See `Histories.revised`."""
+        self._histories = Histories(self._run, lambda: self._registry, self._usable)
 
     def to_bytes(self, topic: str, schema: Schema | None, value: Any) -> bytes | None:
         if schema is None:
@@ -129,10 +133,10 @@ class SchemaConverter:
             return None, None
         try:
             schema_id, payload = split_id(data)
-            if (read := self._readers.get(schema_id)) is None:
+            if (read := self._readers.get((schema_id, topic))) is None:
                 if len(self._readers) >= CACHED_MAX:
                     self._readers.clear()
-                read = self._readers[schema_id] = self._reader(self.codec(schema_id))
+                read = self._readers[schema_id, topic] = self._reader(self.revised(schema_id, topic))
             return read(payload)
         except (ValueError, OverflowError) as error:
             raise DataError(str(error)) from None
@@ -167,6 +171,18 @@ class SchemaConverter:
         with suppress(DataError):
             return self.codec(self._run(self._registry.latest_id(subject)))
         return None
+
+    def _usable(self, schema_id: SchemaId) -> Codec | None:
+        with suppress(DataError):
+            return self.codec(schema_id)
+        return None
+
+    def _revised(self, schema_id: SchemaId, topic: str) -> Codec:
+        codec = self.codec(schema_id)
+        try:
+            return self._histories.revised(codec, schema_id, self._subject(topic))
+        except DataError as error:  # too many versions are no fault of one record
+            raise ServiceError(str(error)) from None
 
     def _codec(self, schema_id: SchemaId) -> Codec:
         unknown = {} if self.poll.unknown is None else self.poll.unknown

@@ -21,6 +21,7 @@ from ottla._native import ConsumerRecord, RecordSlice
 from ottla._schemas.arrow import arrow_type, type_of_arrow, values_of
 from ottla._schemas.batches import by_schema, decode, exact_json, gathered, with_ids, writer_types
 from ottla._schemas.cells import Budget, TooLarge
+from ottla._schemas.codec import Codec
 from ottla._schemas.framing import SchemaId, is_framed, split_id
 from ottla._schemas.inference import inferred
 from ottla._schemas.json_types import type_of_envelope
@@ -174,7 +175,7 @@ class Rows:
         if self._schemas is not None:
             latest_id = self._schemas.latest_id(subject_for(self._topic))
             if latest_id is not None or _are_framed(values):
-                return self._registered(self._schemas, latest_id), _reject
+                return self._registered(latest_id), _reject
         objects, envelopes = [], []
         for value in values:
             with suppress(ValueError, ArithmeticError, RecursionError):
@@ -189,16 +190,20 @@ class Rows:
         is_text = not _are_framed(values) and all(value.decode(errors="replace").encode() == value for value in values)
         return Type("string" if is_text else "bytes"), _decode_whole
 
-    def _registered(self, schemas: Schemas, latest_id: int | None) -> Type:
+    def _codec(self, schema_id: SchemaId) -> Codec:
+        assert self._schemas is not None
+        return self._schemas.revised(schema_id, subject_for(self._topic))
+
+    def _registered(self, latest_id: int | None) -> Type:
         """Return the latest version of each kind of record. Without a subject, it has the fields of all versions."""
-        found = _writers(schemas, self._sample)
-        codec = None if latest_id is None else schemas.codec(latest_id)
+        found = _writers(self._codec, self._sample)
+        codec = None if latest_id is None else self._codec(latest_id)
         is_whole = (
             sum(map(len, self._sample)) < SAMPLE_RECORDS and sum(b.nbytes for b in self._sample) < SAMPLE_BYTES_MAX
         )
         if not is_whole and (not codec or codec.has_several_types or len({type_.name for type_ in found if type_.wire}) > 1):
             with closing(self._records()) as batches:  # type: ignore[type-var]
-                found = _writers(schemas, batches) + found
+                found = _writers(self._codec, batches) + found
         if codec is None:
             return _merged(found)
         if not has_columns(latest := codec.type) or not found:
@@ -263,7 +268,7 @@ class Rows:
             if schema_id is None or self._schemas is None:
                 rows = self._decode_plain(payloads, self._type, columns=names)
             else:
-                rows = decode(self._schemas.codec(schema_id), payloads, self._type, columns=names)
+                rows = decode(self._codec(schema_id), payloads, self._type, columns=names)
             parts.append((positions, rows))
         return _gathered(parts, len(values), self._type, names)
 
@@ -346,7 +351,7 @@ def _are_framed(values: list[bytes]) -> bool:
     return 2 * sum(map(is_framed, values)) >= len(values) > 0
 
 
-def _writers(schemas: Schemas, batches: Iterable[Any]) -> list[Type]:
+def _writers(codec: Callable[[SchemaId], Codec], batches: Iterable[Any]) -> list[Type]:
     """Return the types of the values with schema ids, oldest schema first."""
     found: dict[SchemaId, dict[str, Type]] = {}
     size_bytes = 0
@@ -355,7 +360,7 @@ def _writers(schemas: Schemas, batches: Iterable[Any]) -> list[Type]:
             with suppress(ValueError):  # reported when the record is decoded
                 if schema_id is not None and (schema_id in found or len(found) < SCHEMAS_MAX):
                     types = found.setdefault(schema_id, {})
-                    types |= {type_.name: type_ for type_ in writer_types(schemas.codec(schema_id), payloads)}
+                    types |= {type_.name: type_ for type_ in writer_types(codec(schema_id), payloads)}
         if (size_bytes := size_bytes + batch.nbytes) > SURVEY_BYTES_MAX or len(found) == SCHEMAS_MAX:
             break
     ids = sorted(found, key=lambda schema_id: schema_id if isinstance(schema_id, int) else 2**32)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from functools import cached_property
 from struct import Struct
 from typing import Any, Final
@@ -42,8 +43,10 @@ class NewestWriter(Node):
         serializer = registry_of(self._serde)
         assert serializer is not None
         schemas = serializer.schemas
-        ids = schemas.run(schemas.registry().version_ids(subject_for(self._topic, is_key=True)))
-        return ids[0] if len(ids) == 1 else None
+        with suppress(ValueError):  # several versions, or too many
+            (only,) = schemas.run(schemas.registry().version_ids(subject_for(self._topic, is_key=True)))
+            return only
+        return None
 
     def process(self, key: Any, value: Any, timestamp: int, headers: Headers) -> None:
         source = self.context.source

@@ -45,7 +45,7 @@ def decoded(
         has_moves = NEW_KEY in pc.unique(raw["headers"].flatten().field("key")).to_pylist()
         if config.upsert and (keys.null_count or has_moves or _has_marks(values, config.placeholder)):
             return None
-        parts = list(_parts(values, converters.value, layout, upsert=config.upsert))
+        parts = list(_parts(values, records.topic, converters.value, layout, upsert=config.upsert))
         if config.upsert and any(_has_lengths(part.values, config.placeholder) for part in parts):
             return None
         keys = _identities(keys, records.topic, converters.key, check_key if config.upsert else None)
@@ -65,7 +65,7 @@ def _has_lengths(rows: Any, placeholder: Placeholder) -> bool:
     return any(pc.any(pc.is_in(found, pa.array(placeholder.lengths, found.type))).as_py() for found in lengths)
 
 
-def _parts(values: Any, converter: Any, layout: Layout, *, upsert: bool) -> Iterator[Part]:
+def _parts(values: Any, topic: str, converter: Any, layout: Layout, *, upsert: bool) -> Iterator[Part]:
     def checked(writer: Type) -> Type:
         names = {field.name for field in row_type(writer).fields}
         if writer.kind == "any" or {"schema", "payload"} <= names or (upsert and is_event(names)):
@@ -80,7 +80,7 @@ def _parts(values: Any, converter: Any, layout: Layout, *, upsert: bool) -> Iter
                 raise _Special
             yield Part(positions, decode(None, payloads, checked(writer), strict=True).to_struct_array(), writer, None)
         elif schema_id is not None and is_auto and converter.has_registry:
-            codec = converter.codec(schema_id)
+            codec = converter.revised(schema_id, topic)
             for writer, _, own, _ in by_writer(codec, payloads):
                 batch = decode(codec, payloads if own is None else payloads.take(own), checked(writer), strict=True)
                 chosen = positions if own is None else own if positions is None else positions.take(own)
