@@ -23,7 +23,7 @@ CONNECT, TIME = "org.apache.kafka.connect.data.", "io.debezium.time."
         (TIME + "IsoDate", "2027-01-15Z", date(2027, 1, 15)),
         (TIME + "Time", 1500, time(0, 0, 1, 500_000)),
         (TIME + "NanoTime", 2000, time(0, 0, 0, 2)),
-        (TIME + "ZonedTime", "10:00:00.5Z", time(10, 0, 0, 500_000)),
+        (TIME + "ZonedTime", "10:00:00.5Z", time(10, 0, 0, 500_000, UTC)),
         (TIME + "MicroTimestamp", 1, datetime(1970, 1, 1, 0, 0, 0, 1)),
         (TIME + "IsoTimestamp", "2027-01-15T10:00:00Z", datetime(2027, 1, 15, 10)),
         (TIME + "ZonedTimestamp", "2027-01-15T10:00:00.25Z", datetime(2027, 1, 15, 10, 0, 0, 250_000, UTC)),

@@ -217,7 +217,9 @@ class Reading:
         if base in ("int", "long") and wanted in ("float", "double"):
             return calling(float, Node(base))
         has_gained = "logicalType" not in writer and base in (wanted, "int")  # an int has the encoding of a long
-        kind, attributes = _scalar(reader if has_gained and "logicalType" in reader else writer, as_stored=self._as_stored)
+        kind, attributes = _scalar(
+            reader if has_gained and "logicalType" in reader else writer, as_stored=self._as_stored
+        )
         return Node(kind, **attributes)
 
     def _record(self, node: Node, writer: Any, reader: Any) -> None:

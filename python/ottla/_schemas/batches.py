@@ -5,7 +5,9 @@ from __future__ import annotations
 import json
 import logging
 from collections.abc import Callable, Collection, Iterable, Iterator
+from contextlib import suppress
 from decimal import Decimal
+from functools import partial
 from typing import Any, Final
 
 import msgspec
@@ -13,10 +15,12 @@ import pyarrow as pa
 import pyarrow.compute as pc
 from msgspec.structs import replace
 
+from ottla._common.fast_json import loads
 from ottla._schemas import stored
 from ottla._schemas.arrow import array_of, arrow_type, resolved, resolved_fields, struct_of
 from ottla._schemas.cells import Budget, row_bytes
 from ottla._schemas.codec import Codec
+from ottla._schemas.extension import extended, grafted, has_clocks, nanos_fields, with_nanos_apart
 from ottla._schemas.framing import ID_HEADERS, SchemaId, framed, is_framed, split_id
 from ottla._schemas.logical import logical_type
 from ottla._schemas.resolution import (
@@ -30,7 +34,7 @@ from ottla._schemas.resolution import (
     short_name,
     unnumbered,
 )
-from ottla._schemas.types import Field, Type, branch_names
+from ottla._schemas.types import ANY, Field, Type, branch_names
 from ottla._schemas.values import EXPANDED_BYTES_MAX, Mismatch
 
 log = logging.getLogger("ottla.client")
@@ -55,7 +59,7 @@ def decode(
         payloads: A binary column, without schema ids. A null becomes a row of nulls.
         reader: The type to resolve the values to.
         columns: The names of the only columns to return.
-        strict: A field of JSON that its type lacks is an error.
+        strict: A field of JSON that both types lack is an error.
 
     Raises:
         ValueError: A payload is invalid or does not fit, or the columns would be too large for one batch.
@@ -72,6 +76,24 @@ def decode(
         return pa.record_batch({"": payloads}).select([])
     found = gathered(parts, len(payloads), arrow_type(row))
     return pa.record_batch(found.flatten(), names=[field.name for field in row.fields])
+
+
+def sampled(codec: Codec | Type, payloads: Any) -> list[Type]:
+    """Like `writer_types`, with the further fields that the valid payloads need. See `extension`."""
+    found = []
+    for writer, indexes, _, group in by_writer(codec, payloads):
+        is_json = isinstance(codec, Type) or codec.format == "JSON"
+        read = loads if isinstance(codec, Type) or is_json else codec.read_branches
+        some = group.to_pylist() if is_json or has_clocks(writer) else ()
+        values = (value for payload in some for value in _if_valid(read, indexes + payload))
+        found += _if_valid(partial(extended, writer, undeclared=is_json and codec is not writer), values) or [writer]
+    return found
+
+
+def _if_valid(convert: Callable[[Any], Any], value: Any) -> list[Any]:
+    with suppress(ValueError, RecursionError):
+        return [convert(value)]
+    return []
 
 
 def writer_types(codec: Codec, payloads: Any) -> list[Type]:
@@ -150,8 +172,9 @@ def by_writer(codec: Codec | Type, payloads: Any) -> Iterator[tuple[Type, bytes,
 
 
 def _only(record: Type, names: Iterable[str]) -> Type:
-    """Return a record with only these fields, and the other members of their oneofs, which can replace them."""
+    """Return a record with only these fields, the other members of their oneofs, and times with their nanoseconds."""
     names = set(names)
+    names.update(name for pair in nanos_fields(record).items() if names.intersection(pair) for name in pair)
     oneofs = {field.oneof for field in record.fields if field.oneof and field.name in names}
     return replace(record, fields=tuple(f for f in record.fields if f.name in names or f.oneof in oneofs))
 
@@ -196,18 +219,19 @@ def _rows(array: Any, writer: Type, reader: Type, row: Type, budget: Budget) -> 
     return struct_of(columns, array.is_null())
 
 
-def _as_stored(writer: Type, reader: Type) -> Type:
-    """JSON describes itself, and may have fields that its schema lacks. The writer only says how Connect stored it."""
+def _as_stored(writer: Type, reader: Type, strict: bool) -> Type:
+    """JSON describes itself, so the writer only says how Connect stored it, and for `strict` which fields it has."""
     if writer is reader or writer.is_connect or logical_type(writer) is not writer:
         return writer
     if (reader.is_connect or logical_type(reader) is not reader) and writer.kind != "any":
         return writer
     if writer.kind == reader.kind == "record":
         pairs = zip(reader.fields, counterparts(reader.fields, writer), strict=True)
-        fields = (replace(field, type=_as_stored(old.type, field.type)) if old else field for field, old in pairs)
-        return replace(reader, fields=tuple(fields))
+        fields = {f.name: replace(f, type=_as_stored(old.type, f.type, strict)) if old else f for f, old in pairs}
+        removed = [Field(f.name, ANY) for f in writer.fields if strict and reader.fields and f.name not in fields]
+        return replace(reader, fields=(*fields.values(), *removed))
     if writer.kind == reader.kind in ("array", "map"):
-        return replace(reader, parts=(_as_stored(writer.parts[0], reader.parts[0]),))
+        return replace(reader, parts=(_as_stored(writer.parts[0], reader.parts[0], strict),))
     return reader
 
 
@@ -251,9 +275,11 @@ class _Source:
         if self._format == "JSON" and has_columns(reader):
             self._is_checked |= codec is not None and codec.has_only_types and writer == reader
             whole = self._strict or (codec is not None and self._is_checked)
-            self.wanted = _as_stored(row_type(writer), row_type(reader) if whole else row)
+            wanted = row_type(reader) if whole else _only(row_type(reader), [field.name for field in row.fields])
+            self.wanted = _as_stored(row_type(writer), wanted, self._strict)
         elif writer.kind == "record" and has_columns(reader):
-            read = counterparts(_version(writer, reader, row)[1], writer)
+            fields = _version(writer, reader, row)[1]
+            read = counterparts(fields, writer := grafted(writer, reader))
             self.wanted = _only(writer, [field.name for field in read if field])
         self._is_row = self.wanted.kind == "record" and has_columns(reader)
 
@@ -267,7 +293,7 @@ class _Source:
             budget.spend(found.nbytes)
             return found
         budget.spend(len(payloads) * row_bytes(self.wanted))
-        values = map(self._read, payloads.to_pylist())
+        values = with_nanos_apart(map(self._read, payloads.to_pylist()), self.wanted)
         if self._is_row and not self.wanted.fields and not self._strict:
             return struct_of({}, pa.array([value is None for value in values]))
         return array_of(values, self.wanted, budget, strict=self._strict)

@@ -19,6 +19,7 @@ from ottla._schemas.values import (
     Convert,
     Converter,
     Mismatch,
+    TooFine,
     key_text,
     of_class,
     to_decimal,
@@ -64,6 +65,11 @@ def row_bytes(type_: Type) -> int:
 
 class TooLarge(Mismatch):
     """Values expand to more than their budget. Fewer of them may fit."""
+
+
+class Undeclared(Mismatch):
+    def __init__(self) -> None:
+        super().__init__("is not in the schema")
 
 
 class Budget:
@@ -149,8 +155,8 @@ class Cells(Converter):
             found, name, value = {}, "", of_class(value, dict)
             try:
                 if names is not None and not names.issuperset(value):
-                    name = str(next(key for key in value if key not in names))[:100]
-                    raise Mismatch("is not in the schema")
+                    for name in (str(k)[:100] for k, part in value.items() if k not in names and part is not None):  # noqa: B007
+                        raise Undeclared
                 for name, convert_field, field in fields:
                     found[name] = convert_field(value[name] if name in value else _missing(field, value))
             except Mismatch as error:
@@ -207,10 +213,13 @@ def _moment(type_: Type) -> Convert:
     def convert(value: Any) -> int:
         if type(value) is int:
             number = value if value in infinite.values() else value * factor
-        elif type(value) is str:
-            number = infinite.get(value) or nanoseconds_of(parse_moment(kind, value)) // unit_ns
+        elif type(value) is str and value in infinite:
+            number = infinite[value]
         else:
-            number = nanoseconds_of(of_class(value, classes)) // unit_ns
+            moment = parse_moment(kind, value) if type(value) is str else of_class(value, classes)
+            number, rest = divmod(nanoseconds_of(moment), unit_ns)
+            if rest and kind != "date":
+                raise TooFine(value)
         if number not in bounds or (kind == "date" and isinstance(value, datetime)):
             raise TypeError
         return number

@@ -68,7 +68,12 @@ class Codec:
 
     @property
     def read_branches(self) -> Read:
-        """Like `read`, but the value of a union names its branch."""
+        """Like `read`, but the value of a union names its branch, and a time has all its digits."""
+        return self.read_exactly
+
+    @property
+    def read_exactly(self) -> Read:
+        """Like `read`, but a time has all its digits. See `logical.Nanos`."""
         return self.read
 
     def reader(self, *, names_records: bool = False) -> Read:
@@ -77,7 +82,7 @@ class Codec:
 
     def read_shown(self, payload: bytes) -> Any:
         """Like `read`, but with the dates, times and decimals that Connect's logical types stand for."""
-        value, type_ = self.read(payload), self.type_of(payload)
+        value, type_ = self.read_exactly(payload), self.type_of(payload)
         if (key := id(type_)) not in self._to_shown:  # the codec keeps its types, whose hash is slow
             self._to_shown[key] = to_shown(type_)
         return convert(value) if (convert := self._to_shown[key]) else value
@@ -114,4 +119,4 @@ class Codec:
 
     @cached_property
     def _write_parsed(self) -> Write:
-        return self.writer(source=Source(is_text=True))
+        return self.writer(source=Source(is_text=True, takes_zones=True))

@@ -112,7 +112,7 @@ class Registry:
             latest = yield from self._call(f"{_subject_path(subject)}/versions/latest")
         except ValueError:
             return []
-        ids, earlier = [], list(range(1, min(latest["version"], VERSIONS_MAX + 1)))
+        ids, earlier = [], list(range(1, min(latest.get("version", 1), VERSIONS_MAX + 1)))
         if len(earlier) == VERSIONS_MAX:
             numbers = yield from self._request(f"{_subject_path(subject)}/versions?deleted=true", None, list)
             if len(earlier := [int(number) for number in numbers if number < latest["version"]]) >= VERSIONS_MAX:

@@ -10,7 +10,6 @@ from typing import TYPE_CHECKING, Any, Final
 
 from msgspec.structs import replace
 
-
 from ottla._schemas.core import Operation, Registry, RequestRejected
 from ottla._schemas.framing import SchemaId
 from ottla._schemas.resolution import counterparts, short_name
@@ -155,7 +154,15 @@ class _Generations:
 
 
 def is_reused(subjects: Sequence[Numbers], message: str, number: int, written: str, name: str, own: Any = None) -> bool:
-    """Return whether a reader's name for a number is another field than the writer's. `own` is its descriptor."""
+    """Return whether a reader's name for a number is another field than the writer's. `own` is its descriptor.
+
+    Raises:
+        ValueError: The subjects disagree.
+    """
     found = [subject.of(message) for subject in subjects]
     found = [one for one in found if name in one.known.get(number, ())] or found
-    return any(one.generation(number, written) != one.generation(number, name, own) for one in found)
+    answers = {one.generation(number, written) != one.generation(number, name, own) for one in found}
+    if len(answers) > 1:
+        problem = f"the field {written!r} was renamed to {name!r} in one subject, and removed in another"
+        raise ValueError(f"{problem}: give the serde subject=")
+    return True in answers

@@ -91,7 +91,8 @@ class _Translation:
 
     def _of_kind(self, node: Mapping[str, Any], kind: str, enclosing: tuple[str, ...], name: str) -> Type:
         if kind == "object":
-            if "properties" in node and node.get("connect.type") != "map":
+            is_closed = self._has_binary or node.get("additionalProperties") is False
+            if "properties" in node and (node["properties"] or is_closed) and node.get("connect.type") != "map":
                 return self._record(node, enclosing, name)
             element = self.type_of(node.get("additionalProperties"), enclosing, "")
             return ANY if element.kind == "any" else Type("map", parts=(element,))

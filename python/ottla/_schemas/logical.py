@@ -6,6 +6,7 @@ units are those of `org.apache.kafka.connect.data` and of Debezium's `io.debeziu
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Mapping
 from datetime import UTC, date, datetime, time, timedelta
 from functools import partial
@@ -27,12 +28,68 @@ _MICROSECOND: Final = timedelta(microseconds=1)
 _LOCAL_EPOCH: Final = EPOCH.replace(tzinfo=None)
 
 
+_FINE: Final = re.compile(r"([.,]\d{6})(\d+)")
+"""A fraction of a second with more than six digits."""
+
+
+class Nanos:
+    """A time with a fraction of a microsecond. As in pandas, `nanosecond` is from 0 to 999."""
+
+    nanosecond = 0
+
+    def isoformat(self, *_: Any, **__: Any) -> str:
+        whole, _dot, rest = without_nanos(self).isoformat(timespec="microseconds").partition(".")
+        return f"{whole}.{rest[:6]}{self.nanosecond:03}{rest[6:].replace('+00:00', 'Z')}"
+
+    __str__ = __repr__ = isoformat
+
+
+class NanoDatetime(Nanos, datetime):
+    pass
+
+
+class NanoTime(Nanos, time):
+    pass
+
+
+def with_nanos(moment: Any, nanosecond: int) -> Any:
+    """Add 0 to 999 ns to a `datetime` or a `time`."""
+    if not nanosecond:
+        return moment
+    made: Nanos = _as_class(moment, NanoDatetime, NanoTime)
+    made.nanosecond = nanosecond
+    return made
+
+
+def without_nanos(value: Any) -> Any:
+    """Truncate a time, or its ISO 8601 text, to microseconds."""
+    if isinstance(value, Nanos):
+        return _as_class(value, datetime, time)
+    return _FINE.sub(r"\1", value) if type(value) is str else value
+
+
+def nanos_of(value: Any) -> int | None:
+    """Return the fraction of a second in ns, if a time or its ISO 8601 text has more than microseconds."""
+    if type(value) is str and (found := _FINE.search(value)) and found[2].strip("0"):
+        if found[2][3:].strip("0"):
+            raise ValueError(f"{value[:60]} has a fraction of a nanosecond")
+        return int(found[0][1:10].ljust(9, "0"))
+    moment: Any = value
+    return int(moment.microsecond * US + moment.nanosecond) if isinstance(value, Nanos) else None
+
+
+def _as_class(at: Any, of_datetime: Any, of_time: Any) -> Any:
+    clock = at.hour, at.minute, at.second, at.microsecond, at.tzinfo
+    return of_datetime(at.year, at.month, at.day, *clock) if isinstance(at, datetime) else of_time(*clock)
+
+
 class Logical(Struct, frozen=True):
     """A logical type. `base` is the kind that is stored, and `unit_ns` the unit of a date or a time in a number."""
 
     kind: Kind
     base: Kind
     unit_ns: int = 0
+    has_zone: bool = False
 
 
 LOGICAL: Final[Mapping[str | None, Logical]] = {
@@ -46,7 +103,7 @@ LOGICAL: Final[Mapping[str | None, Logical]] = {
     "io.debezium.time.MicroTime": Logical("time", "long", US),
     "io.debezium.time.NanoTime": Logical("time", "long", 1),
     "io.debezium.time.IsoTime": Logical("time", "string"),
-    "io.debezium.time.ZonedTime": Logical("time", "string"),
+    "io.debezium.time.ZonedTime": Logical("time", "string", has_zone=True),
     "io.debezium.time.Timestamp": Logical("local-timestamp", "long", MS),
     "io.debezium.time.MicroTimestamp": Logical("local-timestamp", "long", US),
     "io.debezium.time.NanoTimestamp": Logical("local-timestamp", "long", 1),
@@ -90,7 +147,7 @@ def reader_of(logical: Logical, scale: int = 0) -> Callable[[Any], Any]:
     """Return the conversion from a stored value to a `date`, `time`, `datetime`, `Decimal`, `UUID` or JSON text.
 
     It raises `ValueError` for what Python cannot hold: an infinite time, a time of day outside one day, or a number
-    with a fraction of a microsecond. A time of day is naive and in UTC.
+    with a fraction of a microsecond. Text is read to the microsecond.
     """
     if logical.unit_ns:
         return partial(moment_of, logical.kind, logical.unit_ns)
@@ -98,7 +155,11 @@ def reader_of(logical: Logical, scale: int = 0) -> Callable[[Any], Any]:
         return lambda found: decimal_of(found["value"], found["scale"])
     if logical.kind == "decimal":
         return lambda data: decimal_of(data, scale)
-    return {"json": str, "uuid": UUID}.get(logical.kind) or partial(parse_moment, logical.kind)
+    if logical.kind == "time" and not logical.has_zone:  # Debezium appends a Z all the same
+        return lambda text: parse_moment("time", without_nanos(text)).replace(tzinfo=None)
+    return {"json": str, "uuid": UUID}.get(logical.kind) or (
+        lambda text: parse_moment(logical.kind, without_nanos(text))
+    )
 
 
 def writer_of(logical: Logical, scale: int = 0) -> Callable[[Any], Any]:
@@ -126,19 +187,22 @@ def moment_of(kind: Kind, unit_ns: int, number: int) -> Any:
 
 
 def parse_moment(kind: Kind, text: str) -> Any:
-    """Parse ISO 8601 text as a value of this kind, in UTC. May raise `ValueError`."""
+    """Parse ISO 8601 text as this kind in UTC, or raise `ValueError`. A time of day is naive if its text is."""
     if kind == "date":
         return parse_date(text.removesuffix("Z"))
     moment = datetime.combine(EPOCH.date(), time.fromisoformat(text)) if kind == "time" else parse_datetime(text)
     try:
-        moment = moment.astimezone(UTC) if moment.tzinfo else moment.replace(tzinfo=UTC)
+        moment = moment.astimezone(UTC) if moment.tzinfo else moment
     except OverflowError:
         raise ValueError(f"{text} is not between the years 1 and 9999 in UTC") from None
-    return moment.time() if kind == "time" else moment if kind == "timestamp" else moment.replace(tzinfo=None)
+    found = moment.timetz() if kind == "time" else moment.replace(tzinfo=UTC if kind == "timestamp" else None)
+    return with_nanos(found, (nanos_of(text) or 0) % US)
 
 
 def nanoseconds_of(value: date | time) -> int:
     """Return the time since 1970, or since midnight for a time of day. A naive value is treated as UTC."""
+    if isinstance(value, Nanos):
+        return nanoseconds_of(without_nanos(value)) + value.nanosecond
     if isinstance(value, time):
         return nanoseconds_of(datetime.combine(EPOCH.date(), value)) % DAY
     if not isinstance(value, datetime):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence, Set
 from contextlib import suppress
-from datetime import date, datetime
+from datetime import date, datetime, time
 from decimal import Decimal
 from enum import Enum
 from functools import partial
@@ -17,6 +17,7 @@ from msgspec import UNSET, Struct, field
 from msgspec.structs import replace
 
 from ottla._native import PlanReader, PlanWriter
+from ottla._schemas.logical import Nanos
 from ottla._schemas.types import Kind, Type
 from ottla._schemas.values import Convert, Converter, key_text
 
@@ -105,10 +106,12 @@ class Source(Struct, frozen=True):
     Attributes:
         model: Their class. Without it, records are dicts.
         is_text: They are parsed JSON, which has bytes in Base64.
+        takes_zones: A `time` with a zone is written in UTC. Otherwise it is rejected, since it would be read as naive.
     """
 
     model: Model | None = None
     is_text: bool = False
+    takes_zones: bool = False
 
     def writer(self, format: str, root: Node, prefix: bytes) -> PlanWriter:
         if self.model is None:
@@ -123,6 +126,9 @@ class Source(Struct, frozen=True):
         convert = {"array": _list, "map": _with_text_keys}.get(kind) or partial(self._scalar, kind)
         if kind == "decimal" and label and self.model is not None:
             label += ". Round it, or declare more in the class (docs/schemas.md)"
+        if kind in ("time", "timestamp", "local-timestamp"):
+            label = f"of type {kind}, in whole microseconds"
+            label += " and without a zone. Use a str to keep the zone" * (kind == "time" and not self.takes_zones)
         coerce = partial(self._coerce, convert, kind in ("enum", "string"))
         return Node(kind, label=label or f"of type {kind}", coerce=coerce, **attributes)
 
@@ -149,17 +155,22 @@ class Source(Struct, frozen=True):
         return convert(self.model.plain(value))
 
     def _scalar(self, kind: Any, value: Any) -> Any:
-        if type(value) not in _NATIVE:
+        if type(value) not in _NATIVE and not isinstance(value, Nanos):
             value = next((exact(value) for base, exact in _EXACT.items() if isinstance(value, base)), value)
         if kind == "bytes" and not self.is_text:
             return value
         if kind not in _CONVERTERS:
             _CONVERTERS[kind] = Converter(Type(_KINDS.get(kind, kind)))
-        return _CONVERTERS[kind](value)
+        found = _CONVERTERS[kind](value)
+        if kind == "time" and (found.tzinfo or (isinstance(value, time) and value.tzinfo)):
+            if not self.takes_zones:
+                raise TypeError
+            return found if isinstance(found, Nanos) else found.replace(tzinfo=None)
+        return found
 
 
 _CONVERTERS: Final[dict[str, Callable[[Any], Any]]] = {}
-PLAIN: Final = Source()
+PLAIN: Final = Source(takes_zones=True)
 
 
 def _list(value: Any) -> list[Any]:

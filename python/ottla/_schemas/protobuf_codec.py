@@ -6,7 +6,7 @@ import base64
 import re
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from functools import cached_property
+from functools import cached_property, partial
 from typing import Any, Final
 
 from google.protobuf import descriptor_pb2
@@ -47,8 +47,8 @@ class ProtobufCodec(Codec):
         self._pool = pool_of(files)
         described = self._pool.FindFileByName(files[-1].name).message_types_by_name
         self._messages = [described[message.name] for message in files[-1].message_type]
-        self._readers: dict[tuple[int, ...], Read] = {}
-        self.read = self._read
+        self._readers: dict[tuple[tuple[int, ...], bool], Read] = {}
+        self.read = partial(self._read, False)
 
     def message_type(self, path: Sequence[int]) -> Any:
         """Return the descriptor at a position in the file, or raise `ValueError`."""
@@ -93,17 +93,22 @@ class ProtobufCodec(Codec):
             return self._pool.FindMessageTypeByName(name)
         return None
 
-    def message_reader(self, path: tuple[int, ...]) -> Read:
+    def message_reader(self, path: tuple[int, ...], *, is_exact: bool = False) -> Read:
         """Return the reader for the messages of one type, without their position."""
-        if (read := self._readers.get(path)) is None:
+        if (read := self._readers.get((path, is_exact))) is None:
             if len(self._readers) >= READERS_MAX:
                 self._readers.clear()
-            read = self._readers[path] = reader_of("PROTOBUF", Reading().message(self.message_type(path)))
+            root = Reading(is_exact=is_exact).message(self.message_type(path))
+            read = self._readers[path, is_exact] = reader_of("PROTOBUF", root)
         return read
 
-    def _read(self, data: bytes, start: int = 0, /) -> Any:
+    @cached_property
+    def read_exactly(self) -> Read:
+        return partial(self._read, True)
+
+    def _read(self, is_exact: bool, data: bytes, start: int = 0, /) -> Any:
         path, size = read_indexes(data[start : start + 200])
-        return self.message_reader(path)(data, start + size)
+        return self.message_reader(path, is_exact=is_exact)(data, start + size)
 
     def writer(self, prefix: bytes = b"", source: Source = PLAIN) -> Write:
         root = Writing(source).message(self.message_type((0,)), source.model.type if source.model else None)

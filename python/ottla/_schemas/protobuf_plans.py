@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from contextlib import suppress
+from datetime import time
 from functools import partial
 from sys import intern
 from typing import Any, Final
@@ -12,10 +13,11 @@ import msgspec
 from google.protobuf import descriptor_pb2
 from msgspec import UNSET
 
+from ottla._schemas.logical import moment_of, nanoseconds_of, with_nanos
 from ottla._schemas.plan import Node, Part, Source, calling
 from ottla._schemas.protobuf import is_map
 from ottla._schemas.protobuf_types import JSON_MESSAGES, MESSAGES, WRAPPERS
-from ottla._schemas.types import Type
+from ottla._schemas.types import US, Type
 from ottla._schemas.values import Convert, Converter, key_text
 
 _FIELD: Final = descriptor_pb2.FieldDescriptorProto
@@ -58,6 +60,23 @@ def _to_value(value: Any) -> dict[str, Any]:
     return _to_value(msgspec.to_builtins(value))
 
 
+def _from_clock(fields: Mapping[str, int]) -> Any:
+    """Convert a `Timestamp` or a `TimeOfDay`."""
+    microseconds, rest = divmod(fields["nanos"], US)
+    if not 0 <= microseconds < 10**6:
+        raise ValueError(f"{fields['nanos']} ns is not a fraction of a second")
+    if "hours" in fields:
+        return with_nanos(time(fields["hours"], fields["minutes"], fields["seconds"], microseconds), rest)
+    return with_nanos(moment_of("timestamp", US, fields["seconds"] * 10**6 + microseconds), rest)
+
+
+def _to_clock(convert: Convert, value: Any) -> dict[str, int]:
+    seconds, nanos = divmod(nanoseconds_of(moment := convert(value)), 10**9)
+    if isinstance(moment, time):
+        return {"hours": seconds // 3600, "minutes": seconds // 60 % 60, "seconds": seconds % 60, "nanos": nanos}
+    return {"seconds": seconds, "nanos": nanos}
+
+
 def _unwrapping(name: str) -> tuple[Convert, Convert] | None:
     """Return the conversions from and to the fields of a well-known message that stands for a plain value."""
     if name == "google.protobuf.Value":
@@ -87,10 +106,11 @@ class Reading:
     Args:
         written: The writer's descriptor pool, if it has another version. An integer is read as its writer's type, since
             Protobuf's own rule would truncate one that was widened.
+        is_exact: Times keep their nanoseconds, which is slower.
     """
 
-    def __init__(self, written: Any = None) -> None:
-        self._written = written
+    def __init__(self, written: Any = None, *, is_exact: bool = False) -> None:
+        self._written, self._is_exact = written, is_exact
         self._known: dict[str, Node] = {}
         self._queue: list[tuple[Node, Any]] = []
 
@@ -118,7 +138,9 @@ class Reading:
         if field.message_type is None:
             kind, encoding = _SCALARS[self._stored_type(field)]
             return Node(kind, encoding=encoding)
-        if (name := field.message_type.full_name) in _LOGICAL:
+        if _LOGICAL.get(name := field.message_type.full_name) in ("time", "timestamp") and self._is_exact:
+            return calling(_from_clock, self._declared(field.message_type))
+        if name in _LOGICAL:
             return Node(_LOGICAL[name])
         node = self._declared(field.message_type)
         return calling(functions[0], node) if (functions := _unwrapping(name)) else node
@@ -180,6 +202,8 @@ class Writing:
         kind = _LOGICAL.get(name := field.message_type.full_name)
         if kind == "decimal" and own is not None and own.precision:  # more places would not fit the field's column
             return source.node(kind, f"a decimal with at most {own.scale} places", scale=own.scale)
+        if kind in ("time", "timestamp") and source.is_text:  # which may have nanoseconds
+            return calling(partial(_to_clock, Converter(Type(kind))), self.message(field.message_type))
         if kind is not None:
             return source.node(kind)
         if functions := _unwrapping(name):

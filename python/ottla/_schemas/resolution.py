@@ -28,13 +28,8 @@ _PROMOTIONS: Final[dict[Kind, tuple[Kind, ...]]] = {
 _TEXTS: Final = {"enum", "json", "string", "uuid"}
 
 
-def counterpart(field: Field, record: Type) -> Field | None:
-    """Return the field of a writer's record that a reader's field reads: by its number, or its name, or an alias."""
-    return counterparts((field,), record)[0]
-
-
 def counterparts(fields: tuple[Field, ...], record: Type) -> list[Field | None]:
-    """Like `counterpart`, for several fields."""
+    """Return the field of a writer's record that each of a reader's reads: by its number, its name, or an alias."""
     by_name = {field.name: field for field in record.fields}
     if not any(field.number for field in record.fields) or not any(field.number for field in fields):
         return [next((by_name[name] for name in (f.name, *f.aliases) if name in by_name), None) for f in fields]
@@ -140,15 +135,18 @@ def _record(old: Type, new: Type, strict: bool) -> Type:
         try:
             if strict and moved.get(field.name, before) is not before:
                 raise Mismatch(
-                    f"is new, but the values that were written with its name are already in {moved[field.name].name!r}, "
-                    "by an earlier alias: sync to a new location"
+                    f"is new, but an earlier alias has moved the values with its name to {moved[field.name].name!r}: "
+                    "sync to a new location"
                 )
             if before is None:
                 added.append(field)
             elif before != field:
                 aliases = tuple(name for name in dict.fromkeys(field.aliases + before.aliases) if name not in taken)
                 names = dict.fromkeys(() if field.number else (*before.earlier, *field.earlier, before.name))
-                type_, earlier = merged(before.type, field.type, strict=strict), tuple(n for n in names if n != field.name)
+                type_, earlier = (
+                    merged(before.type, field.type, strict=strict and not (field.is_inferred or before.is_inferred)),
+                    tuple(n for n in names if n != field.name),
+                )
                 fields[before.name] = replace(field, type=type_, aliases=aliases, earlier=earlier)
         except Mismatch as error:
             error.path.insert(0, field.name)

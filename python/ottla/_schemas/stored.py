@@ -20,8 +20,9 @@ from msgspec import UNSET
 
 from ottla._schemas.arrow import array_of, arrow_type, struct_of, with_elements
 from ottla._schemas.cells import column_unit_ns, is_json_text, is_text_decimal
+from ottla._schemas.extension import nanos_fields
 from ottla._schemas.logical import LOGICAL, logical_type
-from ottla._schemas.types import TIMES, Field, Type, branch_names
+from ottla._schemas.types import NANOS, TIMES, US, Field, Type, branch_names
 from ottla._schemas.values import EXACT_MAX
 
 _END: Final = b"\xd5\xb3\x9a\xe7\xc1\x8d\xf2\x6b"
@@ -91,7 +92,7 @@ def from_avro(payloads: Any, writer: Type, wanted: Type) -> Any:
     if wanted.kind != "record":
         return _column(batch[0], wanted, "AVRO")
     positions = {field.name: at for at, field in enumerate(writer.fields)}
-    return _record(batch[0], wanted, "AVRO", [positions[field.name] for field in wanted.fields])
+    return _record(batch[0], wanted, "AVRO", [positions.get(field.name, 0) for field in wanted.fields])
 
 
 def _avro_record(names: Iterator[int], *types: Any) -> dict[str, Any]:
@@ -138,7 +139,7 @@ def from_protobuf(payloads: Any, record: Type) -> Any:
 
 def _message(file: Any, fields: tuple[Field, ...]) -> str:
     message = file.message_type.add(name=f"m{len(file.message_type)}")
-    for field in fields:
+    for field in (field for field in fields if field.type.logical != NANOS):
         type_, made = field.type, message.field.add(name=f"f{field.number}", number=field.number)
         made.label = made.LABEL_REPEATED if type_.kind in ("array", "map") else made.LABEL_OPTIONAL
         type_ = type_.parts[0] if type_.kind == "array" else type_
@@ -166,9 +167,15 @@ def _child(array: Any, at: int) -> Any:
 
 
 def _record(array: Any, type_: Type, format: str, positions: list[int] | None = None) -> Any:
-    children, oneofs = {}, dict[str, list[Any]]()
+    children, oneofs, nanos = dict.fromkeys(f.name for f in type_.fields), dict[str, list[Any]](), nanos_fields(type_)
+    _require(format != "AVRO" or not nanos)
     for at, field in zip(positions or count(), type_.fields, strict=False):
+        if field.type.logical == NANOS:
+            _require(format != "JSON" or array.field(at).null_count == len(array))
+            continue
         child = _child(array, array.type.get_field_index(f"f{field.number}") if field.number else at)
+        if field.name in nanos:
+            child, children[nanos[field.name]] = _nanos_apart(child)
         if format != "AVRO" and field.default not in (UNSET, None) and child.null_count > array.null_count:
             _require(format == "PROTOBUF")  # JSON's null and a missing field look the same here
             zero = field.type.numbers[field.type.symbols.index(field.default)] if field.type.numbers else field.default
@@ -179,6 +186,24 @@ def _record(array: Any, type_: Type, format: str, positions: list[int] | None = 
     for members in oneofs.values():  # only the last one counts
         _require(pc.less_equal(reduce(pc.add, members), 1))
     return struct_of(children, array.is_null())
+
+
+def _nanos_apart(array: Any) -> tuple[Any, Any]:
+    """Return messages or ISO 8601 texts to the microsecond, and their fractions of a second if those have more."""
+    if array.type == pa.string():
+        digits = pc.struct_field(pc.extract_regex(array, r"\.(?P<n>\d{7,9})(?:\D|$)"), [0])
+        nanos = pc.ascii_rpad(digits, 9, "0").cast(pa.int32())
+        array = pc.replace_substring_regex(array, r"(\.\d{6})\d{1,3}(\D|$)", r"\1\2")
+    else:
+        _require(pa.types.is_struct(array.type))
+        *parts, nanos = array.flatten()
+        _require(pc.greater_equal(nanos, 0))
+        array = struct_of(dict(zip(array.type.names, [*parts, _whole(nanos)], strict=True)), array.is_null())
+    return array, pc.if_else(pc.equal(nanos, _whole(nanos)), pa.scalar(None, nanos.type), nanos)
+
+
+def _whole(nanos: Any) -> Any:
+    return pc.multiply(pc.divide(nanos, US), US).cast(nanos.type)
 
 
 def _column(array: Any, stored: Type, format: str) -> Any:
@@ -247,7 +272,7 @@ def _decimals(array: Any, type_: Type) -> Any:
 
 
 def _of_message(parts: list[Any], array: Any, type_: Type) -> Any:
-    """Convert one of `_MESSAGES`. Like Protobuf's library, this drops fractions of a microsecond."""
+    """Convert one of `_MESSAGES`."""
 
     def within(part: Any, low: int, high: int) -> Any:
         _require(pc.and_(pc.greater_equal(part, low), pc.less_equal(part, high)))
@@ -273,6 +298,8 @@ def _of_message(parts: list[Any], array: Any, type_: Type) -> Any:
         seconds = pc.add(pc.multiply(minutes, 60), within(parts[2], 0, 59))
     else:
         seconds = within(parts[0], -62_135_596_800, 253_402_300_799)
+    _require(type_.unit_ns >= US)
+    _require(pc.equal(parts[-1], _whole(parts[-1])))
     microseconds = pc.add(pc.multiply(seconds, 10**6), pc.divide(within(parts[-1], 0, 10**9 - 1), 1000))
     return present(microseconds).view(arrow_type(type_))
 

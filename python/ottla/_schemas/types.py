@@ -22,6 +22,8 @@ NUMBERS: Final = frozenset(("int", "long", "unsigned", "float", "double"))
 US: Final = 1000
 MS: Final = 1000 * US
 """Units of time, in nanoseconds."""
+NANOS: Final = "nanos"
+"""The `logical` of a field for the nanoseconds of a time. The `name` of its type is that of the time's field."""
 NODES_MAX: Final = 10_000
 REPEATS_MAX: Final = 1000
 """The limit for further uses of named records. A schema with more has too many columns for a table."""
@@ -49,6 +51,8 @@ class Field(Struct, frozen=True, omit_defaults=True):
     """Tells apart the Protobuf fields that have had the same number. See `history.Numbers`."""
     earlier: tuple[str, ...] = ()
     """In a merged Avro type, the other names that values of the field were written with."""
+    is_inferred: bool = False
+    """Values have the field, but their JSON Schema does not declare it."""
 
 
 class Type(Struct, frozen=True, omit_defaults=True):

@@ -39,6 +39,13 @@ class Mismatch(ValueError):
         return f"the field {'.'.join(self.path)!r} {self.args[0]}" if self.path else f"the value {self.args[0]}"
 
 
+class TooFine(Mismatch):
+    """A time has nanoseconds, and its column has microseconds."""
+
+    def __init__(self, value: Any) -> None:
+        super().__init__(f"is {value}, whose nanoseconds do not fit its column")
+
+
 class Branch(dict[str, Any]):
     """A record in a union, which its fields do not tell from another. `name` is the full name of its type."""
 

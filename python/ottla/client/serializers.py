@@ -106,7 +106,10 @@ def pydantic(kind: type[T]) -> Serde[T]:
     _library("pydantic")
     own = PydanticType(kind)
     to_json = own.serializer.to_json
-    return Serde(lambda value: to_json(value, by_alias=True, warnings="error", round_trip=own.parses_json), own.validator.validate_json)
+    return Serde(
+        lambda value: to_json(value, by_alias=True, warnings="error", round_trip=own.parses_json),
+        own.validator.validate_json,
+    )
 
 
 @overload

@@ -7,7 +7,7 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import lru_cache, partial
-from typing import Annotated, Any, ClassVar, TypeVar
+from typing import Annotated, Any, ClassVar, Final, TypeVar
 
 from ottla._common.extras import MissingExtra
 from ottla._common.fast_json import loads
@@ -17,13 +17,14 @@ from ottla._schemas.cells import Budget
 from ottla._schemas.client import run
 from ottla._schemas.codec import FORMAT_NAMES, Codec
 from ottla._schemas.core import Operation, Registry, RequestRejected, url_problem
+from ottla._schemas.extension import extended
 from ottla._schemas.framing import SchemaId, split_id, with_id
 from ottla._schemas.history import Histories
 from ottla._schemas.lookup import CACHED_MAX, codec_of
-from ottla._schemas.sizes import Spend, size_check
+from ottla._schemas.sizes import size_check
 from ottla._schemas.subjects import subject_for
-from ottla._schemas.types import ANY
-from ottla._schemas.values import from_text, same
+from ottla._schemas.types import ANY, Type
+from ottla._schemas.values import Mismatch, from_text, same, width_of
 from ottla.connect.api import DataError, Secret, Setting
 from ottla.connect.convert.json_values import Style
 from ottla.connect.convert.json_writer import writer
@@ -37,6 +38,8 @@ from ottla.connect.settings import other_security_keys, texts_of
 Write = Callable[[Any], bytes]
 Read = Callable[[bytes], tuple[Schema | None, Any]]
 T = TypeVar("T")
+INFERRED_MAX: Final = 200
+"""A schema keeps the undeclared fields of earlier records. Beyond this many, only those of the next record."""
 _STORE_TYPES = ("PEM", "PKCS12", "JKS")  # the type is detected from the content
 
 
@@ -219,24 +222,38 @@ class SchemaConverter:
         return write if rename is same else lambda value: write(rename(value))
 
     def _reader(self, codec: Any) -> Read:
-        decode, is_json = codec.read, codec.format == "JSON"
+        decode, is_json = codec.read_exactly, codec.format == "JSON"
         if codec.format == "AVRO":
             decode = type(codec)(codec.texts, branches=True).read
         elif is_json and self.schema_type:  # as in Confluent's converter, only the types are checked
             decode = partial(from_text, type_=ANY) if codec.has_connect_types else loads
-        forms: dict[str, tuple[Schema | None, Callable[[Any], Any] | None]] = {}  # Protobuf has several messages
-        checks: dict[str, Spend] = {}
+        forms: dict[str, _Form] = {}  # Protobuf has several messages
 
         def read(payload: bytes) -> tuple[Schema | None, Any]:
             value, type_ = decode(payload), codec.type_of(payload)
-            if type_.name not in forms:
-                forms[type_.name], checks[type_.name] = connect_form(type_, is_json=is_json), size_check(type_)
-            checks[type_.name](value, budget := Budget())
+            form = forms.get(type_.name) or forms.setdefault(type_.name, _Form(type_, is_json))
+            form.spend(value, budget := Budget())
             self.poll.expanded_bytes += budget.spent
-            schema, convert = forms[type_.name]
-            return schema, value if convert is None else convert(value)
+            try:
+                return form.schema, form.convert(value)
+            except Mismatch:
+                is_full = width_of(form.type) > width_of(type_) + INFERRED_MAX
+                wider = extended(type_ if is_full else form.type, [value], undeclared=is_json, nanos=False)
+                if wider == form.type:
+                    raise
+            made = (form := _Form(wider, is_json)).convert(value)
+            forms[type_.name] = form
+            return form.schema, made
 
         return read
+
+
+class _Form:
+    """The Connect schema of a type, and the functions for the values that a codec reads."""
+
+    def __init__(self, type_: Type, is_json: bool) -> None:
+        self.schema, convert = connect_form(type_, is_json=is_json)
+        self.type, self.convert, self.spend = type_, convert or same, size_check(type_)
 
 
 def _parsed(schema_id: SchemaId, kind: str, texts: Mapping[str, str]) -> Codec:

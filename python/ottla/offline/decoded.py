@@ -6,7 +6,7 @@ import logging
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import ExitStack, closing, suppress
 from decimal import Decimal
-from functools import cached_property, lru_cache, partial
+from functools import cached_property, lru_cache, partial, reduce
 from itertools import islice
 from pathlib import Path
 from typing import Any, Final
@@ -19,9 +19,10 @@ from msgspec.structs import replace
 from ottla._common import fast_json
 from ottla._native import ConsumerRecord, RecordSlice
 from ottla._schemas.arrow import arrow_type, type_of_arrow, values_of
-from ottla._schemas.batches import by_schema, decode, exact_json, gathered, with_ids, writer_types
-from ottla._schemas.cells import Budget, TooLarge
+from ottla._schemas.batches import by_schema, decode, exact_json, gathered, sampled, with_ids, writer_types
+from ottla._schemas.cells import Budget, TooLarge, Undeclared
 from ottla._schemas.codec import Codec
+from ottla._schemas.extension import grafted
 from ottla._schemas.framing import SchemaId, is_framed, split_id
 from ottla._schemas.inference import inferred
 from ottla._schemas.json_types import type_of_envelope
@@ -31,7 +32,7 @@ from ottla._schemas.pending import RegistryUnavailable
 from ottla._schemas.resolution import branch_for, branches_of, has_columns, merged, row_type
 from ottla._schemas.subjects import subject_for
 from ottla._schemas.types import ANY, NODES_MAX, NULL, Type
-from ottla._schemas.values import EXPANDED_BYTES_MAX, to_text, width_of
+from ottla._schemas.values import EXPANDED_BYTES_MAX, TooFine, to_text, width_of
 from ottla.client._consumer.arrow import record_batch
 from ottla.client._consumer.decoding import DecodeError, OnDecodeError, dead_letter_headers
 
@@ -159,12 +160,14 @@ class Rows:
         self._schemas = None if is_registry_assumed and not _are_framed(values) else schemas
         try:
             self._type, self._decode_plain = self._find_type(values)
+            self._extend(values)
         except RegistryUnavailable as error:
             raise self._unavailable(sample[0], error) if sample else error from None
         if columns is not None:
             self._type = type_of_arrow(pa.struct(columns))
         elif has_columns(self._type) and _has_nul(self._type):
             self._type = _without_nested_nul(self._type)
+        self._is_inferred = columns is None
         fields = row_type(self._type).fields
         names = [field.name for field in fields]
         self._fields = dict(zip(_column_names(names) if columns is None else names, fields, strict=True))
@@ -190,6 +193,24 @@ class Rows:
         is_text = not _are_framed(values) and all(value.decode(errors="replace").encode() == value for value in values)
         return Type("string" if is_text else "bytes"), _decode_whole
 
+    def _extend(self, values: list[bytes]) -> bool:
+        """Add the further fields that these values need, and return whether there were any."""
+        groups: list[tuple[Codec | Type, Any]] = []
+        if self._decode_plain is _decode_envelopes:
+            by_type: dict[bytes, list[bytes]] = {}
+            for schema, payload in filter(None, map(_split_envelope, values)):
+                by_type.setdefault(schema, []).append(payload)
+            groups = [(_envelope_type(schema), pa.array(some, pa.binary())) for schema, some in by_type.items()]
+        elif self._decode_plain is _reject:
+            for schema_id, _, payloads in islice(by_schema(pa.array(values, pa.binary())), SCHEMAS_MAX):
+                with suppress(ValueError):  # reported when the record is decoded
+                    groups += [(self._codec(schema_id), payloads)] if schema_id is not None else []
+        before = self._type
+        for group in groups:
+            with suppress(ValueError):
+                self._type = reduce(grafted, sampled(*group), self._type)
+        return self._type != before
+
     def _codec(self, schema_id: SchemaId) -> Codec:
         assert self._schemas is not None
         return self._schemas.revised(schema_id, subject_for(self._topic))
@@ -201,7 +222,9 @@ class Rows:
         is_whole = (
             sum(map(len, self._sample)) < SAMPLE_RECORDS and sum(b.nbytes for b in self._sample) < SAMPLE_BYTES_MAX
         )
-        if not is_whole and (not codec or codec.has_several_types or len({type_.name for type_ in found if type_.wire}) > 1):
+        if not is_whole and (
+            not codec or codec.has_several_types or len({type_.name for type_ in found if type_.wire}) > 1
+        ):
             with closing(self._records()) as batches:  # type: ignore[type-var]
                 found = _writers(self._codec, batches) + found
         if codec is None:
@@ -239,8 +262,12 @@ class Rows:
         except RegistryUnavailable as error:
             raise self._unavailable(batch, error) from None
         except ValueError as error:
-            if batch.num_rows == 1:
-                on_error(self._record(batch), error)
+            if batch.num_rows == 1 and isinstance(error, TooFine) and self._extend(with_ids(batch).to_pylist()):
+                name = ".".join(error.path)
+                log.warning("%s: the field %r has nanoseconds, which the result has no column for", self._topic, name)
+            elif batch.num_rows == 1:
+                remedy = "nor in the sample that decides the columns. Choose the columns, or read it from _value"
+                on_error(self._record(batch), ValueError(f"{error}, {remedy}") if type(error) is Undeclared else error)
                 return
             step = -(-batch.num_rows // (2 if isinstance(error, TooLarge) else 8))
         else:
@@ -253,14 +280,15 @@ class Rows:
         names = {name: self._fields[name].name for name in schema.names if name in self._fields}
         columns = {}
         if names or "_value" not in schema.names:
-            rows = self._values(with_ids(batch), set(names.values()))
+            strict = self._is_inferred and len(names) == len(self._fields)
+            rows = self._values(with_ids(batch), set(names.values()), strict=strict)
             columns = {name: _cast(rows[field], schema.field(name)) for name, field in names.items()}
         for name in schema.names:
             if name not in columns:
                 columns[name] = self._keys(batch) if name == "_key" else batch[(METADATA | RAW)[name]]
         return pa.record_batch([columns[name] for name in schema.names], schema=schema)
 
-    def _values(self, values: Any, names: set[str]) -> Any:
+    def _values(self, values: Any, names: set[str], *, strict: bool) -> Any:
         """Return the columns of these fields, by name."""
         is_plain = self._schemas is None or self._decode_plain is _decode_whole
         parts = []
@@ -268,7 +296,7 @@ class Rows:
             if schema_id is None or self._schemas is None:
                 rows = self._decode_plain(payloads, self._type, columns=names)
             else:
-                rows = decode(self._codec(schema_id), payloads, self._type, columns=names)
+                rows = decode(self._codec(schema_id), payloads, self._type, columns=names, strict=strict)
             parts.append((positions, rows))
         return _gathered(parts, len(values), self._type, names)
 

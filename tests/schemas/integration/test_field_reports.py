@@ -134,19 +134,6 @@ def test_conditional_fields_beside_all_of_have_columns() -> None:
     assert json_form(allOf=[base, when("a", "zip")], **when("b", "postcode"))(row) == row
 
 
-def test_a_table_reports_an_undeclared_json_field(caplog: pytest.LogCaptureFixture) -> None:
-    import pyarrow as pa
-
-    from ottla._schemas.batches import decode
-
-    schema = {"properties": {"a": {"type": "integer", "minimum": 0}}}
-    codec, convert = JsonCodec({"": json.dumps(schema)}), json_form(**schema)
-    with pytest.raises(ValueError, match="is not in the schema"):  # so the table's records go through the converter
-        decode(codec, pa.array([b'{"a": 1, "extra": 2}']), codec.type, strict=True)
-    assert [convert({"a": 1, "extra": n}) for n in range(3)] == [{"a": 1}] * 3
-    assert caplog.text.count("'extra'") == 1
-
-
 def test_avro_files_hold_several_unions_and_nanoseconds(broker: EmbeddedBroker) -> None:
     inner = record("Inner", a=["int", "string"], b=["long", "bytes"], c=["int", "string"], at=NANOS)
     data = written(broker, inner, {"a": 1, "b": b"x", "c": "y", "at": 5})

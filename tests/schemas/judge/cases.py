@@ -35,13 +35,15 @@ class Shape:
 
 @dataclass(frozen=True)
 class Column:
-    """A field. Its number identifies it in all versions."""
+    """A field. Its number identifies it in all versions. Protobuf writes it as `reuses`, if that is set."""
 
     number: int
     name: str
     shape: Shape
     default: Any = REQUIRED
     aliases: tuple[str, ...] = ()
+    reuses: int = 0
+    is_declared: bool = True
 
 
 class Branch(NamedTuple):
@@ -100,6 +102,7 @@ class Case:
             for _ in range(3):
                 shape = self._changed(shape, self._chance.choice(_CHANGES[self._dialect]))
             self.versions.append(shape)
+        self.versions = [replace(one, columns=one.columns + self._extras(at)) for at, one in enumerate(self.versions)]
         key = Shape("record", name="Key", columns=(identifier,))
         region = Column(2, "region", Shape("string", optional=True), None)
         self.key_versions = [key, key, replace(key, columns=(identifier, region))]
@@ -108,6 +111,17 @@ class Case:
             Row(at, {"id": n} | ({"region": None} if at == 2 else {}), self._value(self.versions[at]) | {"id": n})
             for at, n in ids
         ]
+
+    def _extras(self, version: int) -> tuple[Column, ...]:
+        """Return the fields of a version that no drawn change touches."""
+        text, number = Shape("string"), Shape("long")
+        if self._dialect == "PROTOBUF":
+            return [(Column(900, "removed", text),), (), (Column(901, "reused", text, "", reuses=900),)][version]
+        if self._dialect != "JSON":
+            return ()
+        inner = Column(1, "declared", number), Column(2, "undeclared", number, is_declared=False)
+        absent = Shape("array", optional=True, parts=(number,))
+        return Column(900, "open", Shape("record", name="Open", columns=inner)), Column(901, "absent", absent, None)
 
     def _column(self, kind: str, depth: int) -> Column:
         number = next(self._numbers)

@@ -13,6 +13,7 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
+from ottla._schemas.extension import extended, with_nanos_apart
 from ottla._schemas.inference import inferred
 from ottla._schemas.logical import DAY, INFINITE, logical_type, moment_of
 from ottla._schemas.resolution import has_columns, is_tagged, row_type
@@ -58,8 +59,8 @@ def typed_rows(values: Sequence[Any], schema: Schema) -> tuple[Type, Sequence[An
     """Return the record type of values with a schema, and the values as its rows. A scalar is the field `value`."""
     if (convert := _typed_values(schema)) is not None:
         values = [None if value is None else convert(value) for value in values]
-    type_ = to_type(schema)
-    return row_type(type_), values if has_columns(type_) else [{"value": value} for value in values]
+    rows = values if has_columns(type_ := to_type(schema)) else [{"value": value} for value in values]
+    return (row := extended(row_type(type_), rows)), list(with_nanos_apart(rows, row))
 
 
 def meaning_of(schema: Schema) -> Type:

@@ -7,21 +7,22 @@ it, so that a sink gets field numbers, aliases and symbols back.
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from dataclasses import replace
 from decimal import Decimal
+from functools import partial
 from typing import Any, Final, TypeVar
 
 import msgspec
 from msgspec import UNSET
 
 from ottla._schemas import types
-from ottla._schemas.logical import LOGICAL, logical_type, reader_of, writer_of
+from ottla._schemas.cells import Undeclared
+from ottla._schemas.logical import LOGICAL, Nanos, logical_type, reader_of, writer_of
 from ottla._schemas.resolution import BRANCH, has_columns, is_tagged, row_type
 from ottla._schemas.types import ANY, MS, US, Kind, Type, annotated, branch_names
-from ottla._schemas.values import Convert, Converter, nullable, to_json
+from ottla._schemas.values import Convert, Converter, Mismatch, TooFine, nullable, to_json
 from ottla.connect.schema import (
     DATE,
     DECIMAL,
@@ -36,8 +37,6 @@ from ottla.connect.schema import (
     Schema,
     SchemaType,
 )
-
-log = logging.getLogger("ottla.connect")
 
 UNION: Final = "io.confluent.connect.avro.Union"
 Form = tuple[Schema, Convert | None]
@@ -69,8 +68,6 @@ _NAMES: Final[Mapping[Kind, str]] = {"json": "io.debezium.data.Json", "uuid": "i
 _LOCAL: Final = {MS: "io.debezium.time.Timestamp", US: "io.debezium.time.MicroTimestamp"}
 _UNDECLARED_SCALE: Final = 18
 """The scale for the writers that need one, if each decimal has its own."""
-_WARNINGS_MAX: Final = 20
-"""How many undeclared fields of one JSON object are reported."""
 _ORIGIN: Final = "_origin"
 """The attribute with the type of a schema or a field. `dataclasses.replace` does not copy it."""
 
@@ -118,6 +115,19 @@ def _typed_field(field: Field) -> types.Field:
 def to_schema(type_: Type) -> Schema | None:
     """Return the schema for a type, or None if it allows any value."""
     return None if type_.kind == "any" else _form(type_, False)[0]
+
+
+def with_fields_of(schema: Schema, wider: Type) -> Schema:
+    """Add the fields that an extension of a schema's type has."""
+    if wider == to_type(schema):
+        return schema
+    if schema.element is not None:
+        return replace(schema, element=with_fields_of(schema.element, wider.parts[0]))
+    own = schema.field_schemas
+    found = {
+        f.name: with_fields_of(own[f.name], f.type) if f.name in own else _form(f.type, False)[0] for f in wider.fields
+    }
+    return replace(schema, fields=tuple(Field(*entry) for entry in found.items()))
 
 
 def connect_form(type_: Type, *, is_json: bool) -> tuple[Schema | None, Convert | None]:
@@ -178,8 +188,10 @@ def _bare_form(type_: Type, is_json: bool) -> Form:
         key, element = None if kind == "array" else _form(type_.key or Type("string"), False)[0], nullable(convert)
         made = Schema(_SCHEMA_TYPES[kind], key=key, element=schema)
         if kind == "map":
-            return made, convert and (lambda entries: {name: element(part) for name, part in entries.items()})
-        return made, convert and (lambda values: list(map(element, values)))
+            return made, convert and (
+                lambda entries: {name: element(part) for name, part in _checked(entries, dict).items()}
+            )
+        return made, convert and (lambda values: list(map(element, _checked(values, list))))
     schema, convert = (Schema(_SCHEMA_TYPES[kind]), None) if kind in _SCHEMA_TYPES else _scalar(type_)
     if not is_json or kind in ("enum", "uuid"):
         return schema, convert
@@ -198,7 +210,7 @@ def _scalar(type_: Type) -> Form:
             return schema if is_ms else replace(schema, parameters={UNIT: "us"}), None
         case "local-timestamp":
             name = _LOCAL[MS if type_.unit_ns == MS and type_.wire == "long" else US]
-            return replace(INT64, name=name), writer_of(LOGICAL[name])
+            return replace(INT64, name=name), partial(_whole, writer_of(LOGICAL[name]))
         case "decimal":
             parameters = {SCALE: str(type_.scale if type_.precision else _UNDECLARED_SCALE)}
             if type_.precision != 38 and type_.connect_name not in LOGICAL:
@@ -207,6 +219,18 @@ def _scalar(type_: Type) -> Form:
         case "unsigned":
             return replace(DECIMAL(0), parameters={SCALE: "0", PRECISION: "20"}), Decimal
     return replace(STRING, name=_NAMES.get(type_.kind)), str if type_.kind == "uuid" else None
+
+
+def _checked(value: Any, kind: type) -> Any:
+    if not isinstance(value, kind):
+        raise Mismatch(f"is not {'a list' if kind is list else 'an object'}")
+    return value
+
+
+def _whole(convert: Convert, value: Any) -> Any:
+    if isinstance(value, Nanos):
+        raise TooFine(value)
+    return convert(value)
 
 
 def _record(type_: Type, is_json: bool) -> Form:
@@ -223,13 +247,17 @@ def _record(type_: Type, is_json: bool) -> Form:
         if convert is not None or is_json:
             converts[field.name] = nullable(convert)
 
-    known = set(converts)
-
     def convert_row(row: dict[str, Any]) -> dict[str, Any]:
-        if is_json and not known.issuperset(row) and len(known) < len(converts) + _WARNINGS_MAX:
-            known.add(name := next(key for key in row if key not in known))
-            log.warning("The field %r is left out, because its JSON Schema does not declare it", name[:100])
-        converted = {name: each(row.get(name)) for name, each in converts.items()}
+        converted, name = {}, ""
+        try:
+            if is_json and not converts.keys() >= _checked(row, dict).keys():
+                for name in (key for key, part in row.items() if key not in converts and part is not None):  # noqa: B007
+                    raise Undeclared
+            for name, each in converts.items():
+                converted[name] = each(row.get(name))
+        except Mismatch as error:
+            error.path[:0] = [name[:100]] if name else []
+            raise
         return converted if is_json else row | converted
 
     name = None if is_json or type_.name.startswith("io.confluent.connect.avro.ConnectDefault") else type_.name

@@ -17,6 +17,7 @@ import msgspec
 from msgspec.structs import replace
 
 from ottla._schemas.cells import Budget, Cells, TooLarge, row_bytes
+from ottla._schemas.extension import extended, with_nanos_apart
 from ottla._schemas.resolution import EXACT, merged
 from ottla._schemas.types import NODES_MAX, NULL, Field, Type
 from ottla._schemas.values import Mismatch, width_of
@@ -25,7 +26,7 @@ from ottla.connect.connectors.files.config import FilesConfig
 from ottla.connect.connectors.values import as_json, inferred_type, typed_rows
 from ottla.connect.convert.json_values import write_json
 from ottla.connect.convert.text import text_of
-from ottla.connect.convert.typed import to_schema
+from ottla.connect.convert.typed import to_schema, to_type, with_fields_of
 
 _NO_COLUMNS: Final = Type("record", fields=(Field("_", Type("string", nullable=True)),))
 """Parquet has no file without columns."""
@@ -190,6 +191,8 @@ def _avro(schema: Schema, values: Sequence[Any]) -> bytes:
 
     if schema.type is not SchemaType.STRUCT:
         schema, values = struct({"value": schema}), [{"value": value} for value in values]
+    type_ = extended(to_type(schema), values)
+    schema, values = with_fields_of(schema, type_), list(with_nanos_apart(values, type_))
     _check_avro_names(schema)
     avro = json.dumps(to_avro(replace_schema(schema, optional=False), keeps_precision=True))
     texts = avro, '{"type":"map","values":"bytes"}', '"long"', '"bytes"'

@@ -10,7 +10,7 @@ import pyarrow.compute as pc
 
 from ottla._common.fast_json import loads
 from ottla._native import RecordSlice
-from ottla._schemas.batches import by_schema, by_writer, decode, with_ids
+from ottla._schemas.batches import by_schema, by_writer, decode, sampled, with_ids
 from ottla._schemas.keys import identity
 from ottla._schemas.resolution import row_type
 from ottla._schemas.types import NULL, Type
@@ -81,8 +81,10 @@ def _parts(values: Any, topic: str, converter: Any, layout: Layout, *, upsert: b
             yield Part(positions, decode(None, payloads, checked(writer), strict=True).to_struct_array(), writer, None)
         elif schema_id is not None and is_auto and converter.has_registry:
             codec = converter.revised(schema_id, topic)
-            for writer, _, own, _ in by_writer(codec, payloads):
-                batch = decode(codec, payloads if own is None else payloads.take(own), checked(writer), strict=True)
+            for _, _, own, _ in by_writer(codec, payloads):
+                group = payloads if own is None else payloads.take(own)
+                (writer,) = sampled(codec, group[:SAMPLE_RECORDS])
+                batch = decode(codec, group, checked(writer), strict=True)
                 chosen = positions if own is None else own if positions is None else positions.take(own)
                 part = Part(chosen, batch.to_struct_array(), row_type(writer), schema_id)
                 yield part if upsert else marked(part)

@@ -11,7 +11,8 @@ from decimal import Decimal
 from functools import partial
 from typing import Any, Final, NamedTuple
 
-from ottla._schemas.logical import moment_of, parse_moment
+from ottla._schemas.extension import has_clocks
+from ottla._schemas.logical import moment_of, nanos_of, parse_moment, without_nanos
 from ottla._schemas.types import TIMES, US, Type
 from ottla._schemas.values import Convert
 from ottla.connect.api import DataError, Schema, SchemaType, SinkRecord
@@ -85,10 +86,12 @@ class Write:
 
 def _moment(type_: Type, value: Any) -> Any:
     """Return a time of day as text, since MySQL's is also a duration, and a timestamp in UTC without its zone."""
-    if type(value) is int and value * type_.unit_ns % US:
-        raise ValueError(f"{value} ns has a fraction of a microsecond, which the database would drop")
+    if value * type_.unit_ns % US if type(value) is int else nanos_of(value):
+        raise ValueError(
+            f"{value}{' ns' * (type(value) is int)} has a fraction of a microsecond, which the database would drop"
+        )
     if type_.kind == "time":
-        return str(parse_moment("time", value)) if isinstance(value, str) else time_text(type_, value).rstrip("Z")
+        return time_text(type_, parse_moment("time", value) if isinstance(value, str) else value).rstrip("Z")
     if isinstance(value, int | str):
         value = (
             moment_of(type_.kind, type_.unit_ns, value) if type(value) is int else parse_moment(type_.kind, str(value))
@@ -128,6 +131,27 @@ def _column(name: str, schema: Schema) -> tuple[str, Convert | None, int]:
 
 
 _columns: Final = PerSchema(lambda row: {field.name: _column(field.name, field.schema) for field in row.fields})
+_clocks: Final = PerSchema(
+    lambda row: {
+        field.name: f"{field.name}_nanos"
+        for field in row.fields
+        if (type_ := meaning_of(field.schema)).kind in TIMES
+        and has_clocks(type_)
+        and f"{field.name}_nanos" not in row.field_schemas
+    }
+)
+"""The fields that may have nanoseconds, and the columns for those."""
+
+
+def _with_nanos(config: JdbcConfig, row: dict[str, Any], schema: Schema | None) -> dict[str, Cell]:
+    """Like `_cells`, with nanoseconds apart. A null has no type, so it creates no column. A key cannot have any."""
+    nanos: dict[str, Cell] = {}
+    for name, column in _clocks(schema).items() if schema else ():
+        if (found := named(name, nanos_of)(row.get(name))) is None:
+            nanos |= {column: Cell("", None)} if _is_identifier(column) else {}
+        elif config.pk_mode != "record_value" or name not in (config.pk_fields or row):
+            row, nanos[column] = row | {name: without_nanos(row[name])}, Cell("int32", found)
+    return _cells(row, schema) | nanos
 
 
 def _cell(value: Any, column: tuple[str, Convert | None, int] | None) -> Cell:
@@ -225,8 +249,8 @@ def write_of(config: JdbcConfig, record: SinkRecord) -> Write | None:
     if not isinstance(row, dict):
         raise DataError(f"the value is {type(row).__name__} and has no fields: check value.converter and transforms")
     omitted: Sequence[str] = config.placeholder.columns(row, schema)
-    cells = _cells(row | dict.fromkeys(omitted) if omitted else row, schema)
-    key = _key(config, record, cells)
+    cells = _with_nanos(config, row | dict.fromkeys(omitted) if omitted else row, schema)
+    key = _key(config, record, {name: cell for name, cell in cells.items() if name in row})
     omitted = tuple(name for name in omitted if config.is_written(record.topic, name))
     values = {
         name: cell
