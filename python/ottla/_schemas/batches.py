@@ -281,6 +281,8 @@ class _Source:
             fields = _version(writer, reader, row)[1]
             read = counterparts(fields, writer := grafted(writer, reader))
             self.wanted = _only(writer, [field.name for field in read if field])
+        elif not has_columns(reader):
+            self.wanted = grafted(writer, reader)
         self._is_row = self.wanted.kind == "record" and has_columns(reader)
 
     def column(self, payloads: Any, budget: Budget) -> Any:

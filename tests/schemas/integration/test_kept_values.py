@@ -219,6 +219,11 @@ def test_undeclared_json_fields_are_kept(topic: Topic) -> None:
         assert [row["o"] for row in found[2:]] == [{"p": 0.5, "q": None}, {"p": None, "q": True}]
 
 
+def test_undeclared_fields_in_a_list_of_objects(topic: Topic) -> None:
+    topic.add({"type": "array", "items": OPEN["properties"]["inner"]}, [{"b": 1, "c": 2}])  # type: ignore[index]
+    assert topic.scan() == topic.file_rows("parquet") == [{"value": [{"b": 1, "c": 2}]}]
+
+
 def test_an_undeclared_field_after_the_sample_is_an_error(topic: Topic, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("ottla.offline.decoded.SAMPLE_RECORDS", 2)
     topic.add(

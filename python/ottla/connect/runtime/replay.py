@@ -210,6 +210,7 @@ class _Sink:
         restored: list[Candidate] = []
         by_key: dict[Hashable, list[Candidate]] = {}
         topics = sink.Topics(self._parts.common, self._settings)
+        self._parts.converters.poll.begin()
         for letter in letters:
             if not topics.includes(letter.topic):  # the name may select a table or an index
                 problem = f"its origin is not among the connector's topics: if {letter.topic[:300]!r} was one, add it"
