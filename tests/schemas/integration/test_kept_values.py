@@ -453,8 +453,8 @@ def test_a_file_sink_counts_expanded_records(topic: Topic) -> None:
     assert [json.loads(line)["n"] for each in files for line in each.read_text().splitlines()] == list(range(9))
 
 
-def test_a_subject_with_more_versions_than_are_searched(topic: Topic, limits: Limits) -> None:
-    most = limits.lower("_schemas.core.VERSIONS_MAX", 3)
+def test_a_subject_with_more_versions_than_are_searched(topic: Topic, monkeypatch: pytest.MonkeyPatch) -> None:
+    most = Limits(monkeypatch, is_real=False).lower("_schemas.core.VERSIONS_MAX", 3)  # the real number takes minutes
     (old,) = topic.add(message(EMAIL), {"id": 1, "email": "a@b"})
     for n in range(most - 1):
         topic.register(record(f"Filler{n}"))
