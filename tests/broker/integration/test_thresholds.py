@@ -162,7 +162,7 @@ def test_compaction_of_more_keys_than_the_default_map_holds(broker: BrokerProces
 
     wait_until(lambda: rounds() == 2, rounds, timeout_s=300)
     restart(broker)
-    offsets = ottla.scan("t", bootstrap_servers=broker.bootstrap_servers).to_arrow()["offset"].to_pylist()
+    offsets = ottla.scan("t", servers=broker.bootstrap_servers).to_arrow()["offset"].to_pylist()
     end = batches * size
     assert offsets == [offset for offset in range(end + batches + 1) if offset % size or offset == end]
 
