@@ -26,9 +26,9 @@ ORDERS = 120
 
 
 @contextmanager
-def serving(*words: str) -> Iterator[str]:
-    """Run `ottla console` or `ottla registry` on a free port; yields its URL."""
-    with subprocess.Popen([*OTTLA, *words, "--port", "0"], stdout=subprocess.PIPE, text=True) as process:
+def serving(*words: str, port: int = 0) -> Iterator[str]:
+    """Run `ottla console` or `ottla registry` on a free port by default; yields its URL."""
+    with subprocess.Popen([*OTTLA, *words, "--port", str(port)], stdout=subprocess.PIPE, text=True) as process:
         assert process.stdout is not None
         try:
             yield process.stdout.readline().split()[-1]

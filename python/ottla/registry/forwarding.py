@@ -104,6 +104,7 @@ class Forwarding:
             log.warning("the writer at %s did not respond: %s", writer.url, str(error) or type(error).__name__)
             return None
         if response.headers.get(WRITER_HEADER) != writer.id:
-            log.warning("%s is no longer the writer: it responded with %d", writer.url, response.status_code)
+            if writer.url != self._topic.own.url:  # otherwise it was an earlier run of this registry
+                log.warning("%s is no longer the writer: it responded with %d", writer.url, response.status_code)
             return None
         return Response(response.content, response.status_code, media_type=response.headers.get("content-type"))

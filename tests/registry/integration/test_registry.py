@@ -11,6 +11,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 from ottla.client import NewTopic
 from ottla.client.sync import Admin, Producer
 from ottla.errors import KafkaError
@@ -94,6 +96,16 @@ def test_registries_that_cannot_reach_each_other_fence_each_other(tmp_path: Path
         arguments = ("registry", "-b", broker.bootstrap_servers, "--advertised-url", "http://127.0.0.1:1")
         with serving(*arguments) as first, serving(*arguments) as second:
             assert [register((first, second)[i % 2], f"s{i}", i) for i in range(6)] == [1, 2, 3, 4, 5, 6]
+
+
+def test_a_registry_does_not_warn_of_its_own_earlier_run(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
+    with EmbeddedBroker(tmp_path / "data") as broker:
+        port = 0
+        for number in (1, 2):
+            with serving("registry", "-b", broker.bootstrap_servers, port=port) as url:
+                assert register(url, f"s{number}", number) == number
+                port = int(url.rpartition(":")[2])
+    assert "no longer the writer" not in capfd.readouterr().err
 
 
 def test_a_replaced_topic_is_neither_written_nor_trusted(tmp_path: Path, ottla: Ottla) -> None:
