@@ -46,12 +46,16 @@ class CassandraTask(ChangesTask[CassandraConfig]):
     explained = staticmethod(explained)
 
     def connect(self, offset: Json) -> Json:
-        self._node, self._directory = Node(self.config, self.resources), Path(self.config.cdc_raw_directory)
+        self._node = Node(self.config, self.resources)
         if offset and not (self.config.snapshot_mode == "when_needed" and self._lost(offset)):
             self.on_committed([({}, offset)])
             return offset
         ends = {segment: _DONE if is_complete else end for segment, (end, is_complete) in self._synced().items()}
         return {"snapshot": self.config.takes_snapshot, "deleted": 0, "tables": self._tables(), **ends}
+
+    @property
+    def _directory(self) -> Path:
+        return Path(self.config.cdc_raw_directory)
 
     def _tables(self) -> str:
         return " ".join(sorted(self._node.captured))
@@ -167,10 +171,9 @@ class CassandraTask(ChangesTask[CassandraConfig]):
 
     def on_committed(self, offsets: Sequence[tuple[Json, Json]]) -> None:
         if self.config.commit_log_delete and offsets and not self.context.is_preview:
-            for index in self._directory.glob("*" + _INDEX):
-                segment = index.name.removesuffix(_INDEX)
-                if offsets[-1][1].get(segment) == _DONE:
-                    index.unlink()
+            for segment, at in offsets[-1][1].items():  # a crash may have left a file without its index
+                if at == _DONE and segment.startswith("CommitLog"):
+                    (self._directory / Path(segment + _INDEX).name).unlink(missing_ok=True)
                     self._file(segment).unlink(missing_ok=True)
 
 
