@@ -117,6 +117,22 @@ def test_a_moved_row_that_is_no_longer_kept_is_rejected(tmp_path: Path) -> None:
     assert read(tmp_path) == [{"id": 100 + key, "text": f"text {key}"} for key in range(2, 18)]
 
 
+def test_a_restart_between_the_halves_of_more_key_changes_than_are_kept(tmp_path: Path) -> None:
+    """No row gets a wrong value: it is rejected, until the source sends its values."""
+    topic = MovingRows()
+    for key in range(18):
+        topic.insert(key, f"text {key}")
+        topic.leave(key, 100 + key)
+    assert sync(topic, tmp_path, upsert=True) == []
+    for key in range(18):
+        topic.arrive(key, 100 + key)
+    rejected = sync(topic, tmp_path, upsert=True)
+    assert [offset for offset, error in rejected if "REPLICA IDENTITY FULL" in error] == list(range(18))
+    topic.insert(117, "text 17")
+    assert sync(topic, tmp_path, upsert=True) == []
+    assert read(tmp_path) == [{"id": 117, "text": "text 17"}]
+
+
 def test_a_kept_row_is_not_taken_for_a_later_row_of_its_key(tmp_path: Path) -> None:
     topic = MovingRows()
     topic.insert(1, "first")

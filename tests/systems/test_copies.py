@@ -81,7 +81,7 @@ class Copy:
     def writing(self) -> Iterator[Callable[[list[Any]], None]]:
         """Start a sink task, and yield a function that passes serialized records to it."""
         made, converters = connector(self.sink), Converters(CONVERTERS, {})
-        task = made.task_type(made.config, Context("copy", 0))
+        self.task = task = made.task_type(made.config, Context("copy", 0))
 
         def put(produced: list[Any]) -> None:
             place = {"topic": self.topic, "partition": 0, "offset": 0, "timestamp_ms": 0}
@@ -273,16 +273,21 @@ def test_key_changes_without_a_table_for_notes(servers: Any, caplog: pytest.LogC
 
 
 def test_one_transaction_changes_more_keys_than_notes_are_kept_in_memory(servers: Any, limits: Limits) -> None:
-    """The first half of the rows moves onto the second half, which moves away only after that many notes."""
+    """The first half of the rows moves onto the second half, which moves away only after that many notes.
+
+    The next transaction evicts them, and a restart follows.
+    """
     half = limits.lower("connect.connectors.sql_sink.moves._IN_MEMORY_MAX", 3) + 2
     with copying(servers, PostgreSql, PostgreSql, auto_create=False) as copy:
         copy.source = Source(copy.source.settings, max_batch_size=1_000)
         copy.target.execute("CREATE TABLE copy.t (id INT PRIMARY KEY, v TEXT)")
         copy.run(f"{DEFERRED}; INSERT INTO t SELECT n, n FROM generate_series(1, {2 * half}) n")
         copy.catch_up()
-        for statement in (f"UPDATE t SET id = id + {half}", "UPDATE t SET id = -id WHERE v = '1'"):
+        for statement in (f"UPDATE t SET id = id + {half}", f"UPDATE t SET id = id + 1 WHERE id > {3 * half - 2}"):
             copy.run(statement)
+            copy.run("UPDATE t SET id = -id WHERE v = '1'")
             copy.catch_up()
+            assert len(copy.task._moves.memory) <= half + 5
             copy.assert_equal(["id", "v"])
 
 

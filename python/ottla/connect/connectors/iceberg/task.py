@@ -90,7 +90,6 @@ class IcebergTask(TopicSinkTask[IcebergConfig]):
         """The ids of the records that a retry of `put` must skip."""
         self._moved: dict[bytes, tuple[Rows, list[bytes]]] = {}
         """By old key, a row that a change of its key has deleted, and the forms of its new key."""
-        """By old key, the rows that a change of their key has deleted, until the event with the new key arrives."""
         self._is_full = False
         """Whether `_put` needs a `flush` to go on: rows can take far more space than records, or the table is stale."""
         self._has_missed = False

@@ -17,6 +17,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import replace
 from hashlib import sha256
+from itertools import islice, takewhile
 from typing import Any, Final, NamedTuple
 
 from ottla.connect.api import ConfigError, DataError, RetriableError
@@ -108,10 +109,13 @@ class Moves:
 
     def _evict(self) -> None:
         """Delete the oldest notes in memory, but no count of a transaction that may continue: a row would be lost."""
-        while len(self.memory) > _IN_MEMORY_MAX:
-            name, note = next(iter(self.memory.items()))
-            if isinstance(note.content, list) and note.content[0] in self._transactions.values():
-                return
+
+        def is_over(name: str) -> bool:
+            content = self.memory[name].content
+            return not (isinstance(content, list) and content[0] in self._transactions.values())
+
+        # One pass: each new iterator of a dict steps over all entries that were deleted from its front.
+        for name in list(takewhile(is_over, islice(self.memory, max(0, len(self.memory) - _IN_MEMORY_MAX)))):
             del self.memory[name]
 
     def resolved(self, write: Write, move: Move, columns: Sequence[str]) -> list[Write]:
