@@ -132,6 +132,31 @@ def test_the_pages_converters_keep_decimals_and_nulls(server: PostgreSql, tmp_pa
     assert repr(tables.read(tmp_path / "t")[-1]) == repr(expected)
 
 
+def test_sql_and_tables_end_equal_to_the_database(server: PostgreSql, tmp_path: Path) -> None:
+    """After migrations of rows that do not change again, and an update that omits a large value."""
+    with capturing(server, tmp_path, "Postgres", "AvroConverter") as capture:
+        capture.broker.create_topic(TOPIC)
+        capture.run("ALTER TABLE t ADD note TEXT; ALTER TABLE t ALTER note SET STORAGE EXTERNAL")
+        capture.run("INSERT INTO t VALUES (2, 2, 2, repeat('x', 9000))")
+        with alone(capture.broker.bootstrap_servers, tmp_path, capture.file):
+            capture.values(2)
+            capture.run("ALTER TABLE t ADD rank INT DEFAULT 3 NOT NULL; ALTER TABLE t ALTER rank DROP DEFAULT")
+            capture.values(4)
+        capture.run("ALTER TABLE t RENAME total TO amount")
+        with alone(capture.broker.bootstrap_servers, tmp_path, capture.file):
+            capture.values(6)
+            capture.run("UPDATE t SET stock = 5 WHERE id = 2")
+            capture.values(7)
+        registry, result = ("--registry", capture.broker.registry_url), tmp_path / "result.parquet"
+        latest = "qualify row_number() over (partition by after.id order by _offset desc) = 1"
+        capture.ottla("sql", f'select after.* from "{TOPIC}" {latest}', "-o", result, *registry)
+        capture.ottla("tables", "sync", TOPIC, "--location", tmp_path / "t", "--upsert", "--until-end", *registry)
+        names = ("id", "amount", "stock", "note", "rank")
+        stored = capture.run(f"SELECT {', '.join(names)} FROM t ORDER BY id").fetchall()
+    for rows in (parquet.read_table(result).to_pylist(), tables.read(tmp_path / "t")):
+        assert sorted(tuple(map(row.get, names)) for row in rows) == stored
+
+
 def test_a_rejected_schema_stops_the_task_and_names_the_column(server: PostgreSql, tmp_path: Path) -> None:
     with capturing(server, tmp_path, DEBEZIUM, "AvroConverter", errors_tolerance="all") as capture:
         with alone(capture.broker.bootstrap_servers, tmp_path, capture.file) as worker:

@@ -186,14 +186,7 @@ def test_an_online_schema_change(server: MariaDb, is_stopped: bool, caplog: pyte
         if not is_stopped:
             run(server, script)
         assert [value["after"] for value in source.values(2)] == [{"id": 1, "n": 1}, {"id": 2, "x": 3, "n": 4}]
-    assert "shop._t_gho was renamed to shop.t" in caplog.text
-
-
-def test_a_column_that_earlier_records_lack_is_named(server: MariaDb, caplog: pytest.LogCaptureFixture) -> None:
-    server.execute("SET GLOBAL binlog_row_metadata = FULL")
-    with away(server, "INSERT t VALUES (1, 1); ALTER TABLE t RENAME COLUMN n TO m; INSERT t VALUES (2, 2)") as source:
-        source.values(2)
-    assert "shop.t has new or renamed columns: m." in caplog.text
+    assert "those of shop._t_gho, which was renamed to it" in caplog.text
 
 
 def test_ddl_with_variables_for_one_statement(server: MariaDb) -> None:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 import select
 import socket
 import threading
@@ -185,36 +184,6 @@ def test_a_running_connector_leaves_other_tables_in_its_publication(server: Post
         server.execute("CREATE TABLE other (id int PRIMARY KEY); ALTER PUBLICATION dbz_publication SET TABLE other")
         assert told(source, 1) == [("r", 0)]
     assert sorted(server.execute("SELECT tablename FROM pg_publication_tables")) == [("other",), ("t",)]
-
-
-def test_columns_that_earlier_records_lack_are_named(server: PostgreSql, caplog: pytest.LogCaptureFixture) -> None:
-    with started(server) as source:
-        changes = (
-            "ALTER id SET NOT NULL",
-            "ADD note text",
-            "ADD flag bool NOT NULL DEFAULT false",
-            "RENAME note TO remark",
-        )
-        for number, change in enumerate(changes, 1):
-            server.execute(f"ALTER TABLE t {change}; INSERT INTO t VALUES ({number})")
-            assert told(source, 1) == [("c", number)]
-    assert re.findall(r"public\.t has new or renamed columns: (\w+)", caplog.text) == ["flag", "remark"]
-
-
-@pytest.mark.parametrize("constraint", ["", "NOT NULL"])
-def test_a_column_whose_default_was_dropped_is_named(
-    server: PostgreSql, caplog: pytest.LogCaptureFixture, constraint: str
-) -> None:
-    """Django's AddField does this."""
-    with started(server, schema_constraints=False) as source:
-        server.execute("INSERT INTO t VALUES (1)")
-        assert told(source, 1) == [("c", 1)]
-        server.execute(
-            f"ALTER TABLE t ADD note text, ADD n int DEFAULT 3 {constraint}; ALTER TABLE t ALTER n DROP DEFAULT"
-        )
-        server.execute("INSERT INTO t VALUES (2, NULL, 1)")
-        assert told(source, 1) == [("c", 2)]
-    assert caplog.text.count("public.t has new or renamed columns: n.") == 1
 
 
 @pytest.mark.parametrize("identity", ["DEFAULT", "FULL"])

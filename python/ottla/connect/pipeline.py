@@ -76,12 +76,15 @@ def own_defaults(connector: Mapping[str, str]) -> dict[str, str]:
         return {}
     chosen = {"decimal": "value.converter.decimal.format" in connector, "time": "time.precision.mode" in connector}
     chosen["interval"] = "interval.handling.mode" in connector
+    has_outbox = any(str(text).endswith("EventRouter") for text in connector.values())  # its events must not repeat
     return {
         "replace.null.with.default": "false",
         "decimal.format": "NUMERIC",
         "plain.types": ",".join(kind for kind, is_chosen in chosen.items() if not is_chosen),
         "object.additional.properties": "false",
         "schema.constraints": "false",
+        "snapshot.on.column.change": "false" if has_outbox else "true",
+        "reselect.unavailable.values": "true",
     }
 
 

@@ -13,7 +13,7 @@ from ottla._common.fast_json import loads
 from ottla._schemas.keys import Shape, key_change
 from ottla.connect.api import BOOLEAN, BYTES, STRING, DataError, Schema, SchemaType, Setting, SinkRecord, array
 from ottla.connect.connectors.changes.envelope import NEW_KEY, OLD_KEY
-from ottla.connect.connectors.changes.types import unavailable
+from ottla.connect.connectors.changes.types import unavailable, unavailable_json
 from ottla.connect.schema import PerSchema
 
 ON_KEY_CHANGE: Final = Setting(
@@ -45,7 +45,8 @@ class Placeholder:
         text, data = unavailable(STRING, setting), unavailable(BYTES, setting)
         uuids = unavailable(array(replace(STRING, name="io.debezium.data.Uuid")), setting)
         scalars = [text, data, b64encode(data).decode()]
-        self._scalars = frozenset(scalars)
+        self._json = unavailable_json(setting)
+        self._scalars = frozenset([*scalars, self._json])
         self._nested = [*([each] for each in scalars), list(data), unavailable(array(BOOLEAN), setting), uuids]
         self._nested.append({text: text})
         self._forms = PerSchema(
@@ -57,7 +58,7 @@ class Placeholder:
     def columns(self, row: Mapping[str, Any], schema: Schema | None) -> list[str]:
         """Return the fields of a row that hold the placeholder."""
         if schema is not None:
-            return [name for name, form in self._forms(schema) if row.get(name) == form]
+            return [name for name, form in self._forms(schema) if row.get(name) in (form, self._json)]
         return [
             name
             for name, value in row.items()

@@ -194,7 +194,7 @@ class TablesConfig(ChangesConfig):
 
     @property
     def modes(self) -> Modes:
-        return Modes(self.decimal_handling_mode, self.time_precision_mode)
+        return Modes(self.decimal_handling_mode, self.time_precision_mode, names_digits=not self.schema_constraints)
 
     @property
     def streaming_mark(self) -> str | None:
@@ -229,6 +229,13 @@ class LogConfig(SignalsConfig, TablesConfig):
         str, Setting("avro: replace characters that Avro does not allow in schema names.", choices=("none", "avro"))
     ] = "none"
     skip_messages_without_change: Annotated[bool, Setting("Skip updates that change no captured column.")] = False
+    snapshot_on_column_change: Annotated[
+        bool,
+        Setting(
+            "Read a table again when a change of its columns gives its rows values that the log lacks, as a renamed "
+            "column or a new one with a default does. True by default under Ottla's connector names."
+        ),
+    ] = False
     heartbeat_action_query: Annotated[str | None, Setting("A statement to run at each heartbeat.")] = None
 
     @property

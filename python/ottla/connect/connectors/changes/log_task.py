@@ -120,6 +120,26 @@ class LogTask(TablesTask[L]):
         self._described.pop(table, None)
         self.chunks.on_altered(table)
 
+    def on_migrated(self, table: TableId, names: Sequence[str], obstacle: str = "") -> None:
+        """Read a table again, since these columns have values that no record has. The log must be past the cause."""
+        if self.config.has_signals(table):
+            return
+        if not self.config.snapshot_on_column_change:
+            obstacle = "snapshot.on.column.change is false"
+        elif not self.config.takes_snapshot:
+            obstacle = f"snapshot.mode is {self.config.snapshot_mode}"
+        elif not obstacle and (described := self.describe(table)) and not described.key:
+            obstacle = "it has no key"
+        problem = f"{table} has new or changed columns ({', '.join(names)})"
+        if obstacle:
+            text = (
+                "%s, which its earlier records lack. It is not read again, since %s. An incremental snapshot does that"
+            )
+            log.warning(text, problem, obstacle)
+        else:
+            log.info("%s: reading its rows again", problem)
+            self.chunks.read_again(table)
+
     def heartbeat(self) -> SourceRecord:
         if self.config.heartbeat_action_query and not self.context.is_preview:
             self.database.query(self.config.heartbeat_action_query)
@@ -135,9 +155,13 @@ class LogTask(TablesTask[L]):
                 self._fill(records)
             except ConnectError:
                 if records:  # deliver the changes before the one that cannot be read
-                    yield self._finished(records)
+                    yield from self.completed(records)
                 raise
-            yield self._finished(records)
+            yield from self.completed(records)
+
+    def completed(self, records: list[SourceRecord]) -> Batches:
+        """Yield the records of a poll with their offset. A subclass may yield empty polls until they are complete."""
+        yield self._finished(records)
 
     def _fill(self, records: list[SourceRecord]) -> None:
         until, is_busy = time.monotonic() + WAIT_S, True  # a deadline is needed, because a busy log is never idle
@@ -211,7 +235,6 @@ class LogTask(TablesTask[L]):
         if table is None or not rows:
             return []
         source = self.source(table.id, now_ms()) | {"snapshot": "true" if scan.is_initial else "incremental"}
-        self._noted.setdefault(table.id, table)
         records = snapshot_records(table, rows, source, self.offset)
         if scan.is_initial:
             mark_table(records, is_first=is_first, is_last=is_last, is_first_table=table.id == self._first_table)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 import time
-from collections.abc import Collection, Generator, Iterable, Sequence
+from collections.abc import Generator, Iterable, Sequence
 from contextlib import AbstractContextManager, ExitStack
 from typing import Any, Final, TypeVar
 
@@ -168,27 +168,6 @@ class ChangesTask(SourceTask[C]):
 class TablesTask(ChangesTask[T]):
     """A CDC source task whose records are table rows."""
 
-    def __init__(self, config: T, context: SourceContext) -> None:
-        super().__init__(config, context)
-        self._noted: dict[TableId, Table[Any]] = {}
-
-    def note_columns(self, table: Table[Any], filled: Collection[str] = ()) -> None:
-        """Warn if a table has new columns in which its earlier rows have values: the log has no changes for them.
-
-        `filled` names the columns that have a value in each row, if their schemas may not show that.
-        """
-        if (old := self._noted.setdefault(table.id, table)) is table:
-            return
-        self._noted[table.id], may_be_renamed = table, not old.by_name.keys() <= table.by_name.keys()
-        new = [column for column in table.columns if column.name not in old.by_name]
-        filled = {*filled, *(c.name for c in new if not c.schema.optional or c.schema.default is not None)}
-        if names := [column.name for column in new if may_be_renamed or column.name in filled]:
-            text = (
-                "%s has new or renamed columns: %s. Its earlier records lack them, so tables and copies have null "
-                "there until a row changes. An incremental snapshot (signal.data.collection) writes all rows again"
-            )
-            log.warning(text, table.id, ", ".join(names))
-
     def on_rows(
         self, table: Table[Any], rows: Sequence[Row], source: Json, last_key: str, place: TableId | None = None
     ) -> list[SourceRecord]:
@@ -198,7 +177,6 @@ class TablesTask(ChangesTask[T]):
         """
         self.offset = {**self.offset, "snapshot": str(place or table.id), "snapshot_key": last_key}
         self.count_rows(len(rows))
-        self.note_columns(table)
         return snapshot_records(table, rows, source, self.offset)
 
     def on_change(self, change: Change) -> list[SourceRecord]:

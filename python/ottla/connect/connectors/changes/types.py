@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from base64 import b64encode, urlsafe_b64encode
 from binascii import hexlify
 from collections.abc import Iterable
@@ -12,7 +13,7 @@ from hashlib import md5
 from typing import Any, Final
 from uuid import UUID
 
-from ottla._schemas.logical import LOGICAL
+from ottla._schemas.logical import DIGITS, LOGICAL
 from ottla._schemas.types import US
 from ottla.connect.api import (
     BYTES,
@@ -106,6 +107,11 @@ class Modes:
     is_unsigned_precise: bool = False
     is_unknown_binary: bool = False
     money_scale: int = 2
+    names_digits: bool = False
+
+    def zoned_schema(self, digits: int) -> Schema:
+        """Return the schema for text whose fraction is padded to `digits`. Streams needs them to hash such a key."""
+        return replace(ZONED[0], parameters={DIGITS: str(digits)}) if self.names_digits and digits != 6 else ZONED[0]
 
     def decimal_type(self, precision: int | None, scale: int | None) -> Type:
         """Return the type for a `Decimal` or a decimal string. Without `scale`, the scale varies by value."""
@@ -174,6 +180,11 @@ def zero(schema: Schema) -> Any:
         )
     by_type = {"string": "", "bytes": b"", "boolean": False, "float": 0.0, "double": 0.0, "array": [], "map": {}}
     return _ZEROS.get(schema.name or "", by_type.get(schema.type, 0))
+
+
+def unavailable_json(placeholder: str) -> str:
+    """Return the form of `unavailable` for a JSON column that readers can parse. Debezium writes the bare text."""
+    return json.dumps(unavailable(map_of(STRING, STRING), placeholder))
 
 
 def unavailable(schema: Schema, placeholder: str) -> Any:

@@ -66,7 +66,11 @@ class UnreadCommit(NamedTuple):
     xid: str
 
 
-Item = Rows | Statement | UnreadCommit | None
+class Incident:
+    """The server's report that changes are missing from its log."""
+
+
+Item = Rows | Statement | UnreadCommit | Incident | None
 
 
 class Shortcut:
@@ -211,6 +215,9 @@ class BinaryLog:
         elif kind == _PAYLOAD:
             self.start = end - size
             yield from self.read(self._unpacked(event[:last], end))
+        elif kind == _INCIDENT:
+            log.error("the server reports at %s:%d that changes are missing from its log", self.file, self.end)
+            yield Incident()
         else:
             self._on_other(kind, server_id, event, last)
 
@@ -242,8 +249,6 @@ class BinaryLog:
                 self._on_idle()
         elif kind == _HEARTBEAT:
             self._on_idle()
-        elif kind == _INCIDENT:
-            log.error("the server reports at %s:%d that changes are missing from its log", self.file, self.end)
 
     def _on_idle(self) -> None:
         if self.file in self._file_ids and not (self._is_open or self._events_to_skip or self._imported):

@@ -190,9 +190,10 @@ class Column:
             case "year":
                 return named(INT32, "time.Year"), int
             case "timestamp" if self.is_padded and digits:
-                return ZONED[0], lambda value: value.isoformat(timespec="microseconds")[: 20 + digits] + "Z"
-            case "timestamp":
-                return ZONED
+                schema = self.modes.zoned_schema(digits)
+                return schema, lambda value: value.isoformat(timespec="microseconds")[: 20 + digits] + "Z"
+            case "timestamp":  # the schema is that of the padded form, so that a table has only one
+                return self.modes.zoned_schema(digits), ZONED[1]
             case "date":
                 return self.modes.date_type()
             case "time":

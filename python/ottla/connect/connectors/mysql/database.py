@@ -158,13 +158,13 @@ class Database:
         for name in plain_names(config.table_include_list):
             table = TableId(*name.partition(".")[::2])
             if table.table and name.lower() not in visible and config.wants(table):
-                self._check_grant(table)
+                self.check_grant(table)
         if not any(config.wants_database(name) for (name,) in self.query("SHOW DATABASES")):
             named = plain_names(config.database_include_list) + plain_names(config.table_include_list)
-            self._check_grant(TableId(named[0].partition(".")[0] if named else "any", "any"))
+            self.check_grant(TableId(named[0].partition(".")[0] if named else "any", "any"))
 
-    def _check_grant(self, table: TableId) -> None:
-        """Raise ConfigError unless the user may read the table, whether or not it exists."""
+    def check_grant(self, table: TableId) -> None:
+        """Raise ConfigError unless the user may read the table, whether or not it exists. This waits for DDL."""
         try:
             self.query(f"SELECT 1 FROM {_name(table)} LIMIT 0")
         except ConfigError as error:
@@ -236,7 +236,7 @@ class Database:
             table,
         )
         if not rows:
-            self._check_grant(table)
+            self.check_grant(table)
             return None
         columns = [self._column(*row) for row in rows]
         row_end = next((column.name for column in columns if column.is_row_end), None)

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator, Mapping
+from itertools import pairwise
 from typing import Final, Literal
 
 import msgspec
@@ -23,6 +24,7 @@ _ESCAPES: Final = {"0": "\0", "b": "\b", "n": "\n", "r": "\r", "t": "\t", "Z": "
 _NOT_COLUMNS: Final = frozenset(
     "PRIMARY KEY INDEX UNIQUE CONSTRAINT FOREIGN FULLTEXT SPATIAL CHECK PARTITION LIKE SELECT".split()  # noqa: SIM905
 )
+_FILLING: Final = ("AS", "AUTO_INCREMENT", "SERIAL")
 _ROW_ACTIONS: Final = ("DROP", "TRUNCATE", "EXCHANGE", "CONVERT", "DISCARD", "IMPORT")
 Defaults = Mapping[str, str | None]
 """The defaults of a table's columns, by lower-case name."""
@@ -38,6 +40,8 @@ class TableChange(msgspec.Struct, frozen=True, kw_only=True):
     defaults: Defaults = {}
     renamed_columns: Mapping[str, str] = {}
     """The old name of each renamed column."""
+    filled: tuple[str, ...] = ()
+    """The columns in which existing rows get values: the renamed ones, and the new ones that are not simply null."""
     changes_rows: bool = False
     """Whether it adds or removes rows that the log does not have, as DROP PARTITION does."""
     is_conditional: bool = False
@@ -99,6 +103,17 @@ class _Tokens:
         if re.match(r"B'|-?\.?\d", word):
             return token.lower()
         return {"TRUE": "1", "FALSE": "0"}.get(word)
+
+    def has_values(self) -> bool:
+        """Return whether the rest of a new column's definition gives values to existing rows. Consume nothing."""
+        words, depth = list[str](), 0
+        for token in reversed(self.left):
+            words += [token.upper()] * (not depth)
+            depth += (token == "(") - (token == ")")
+        return any(
+            word in _FILLING or (word, after) == ("NOT", "NULL") or (word == "DEFAULT" and after != "NULL")
+            for word, after in pairwise([*words, ""])
+        )
 
     def default(self) -> str | None:
         """Find the default in the rest of a column definition."""
@@ -163,7 +178,7 @@ def _columns(tokens: _Tokens) -> dict[str, str | None]:
 
 def _altered(tokens: _Tokens, table: TableId, database: str) -> TableChange:
     new, defaults, renamed = table, dict[str, str | None](), dict[str, str]()
-    changes_rows = False
+    changes_rows, filled = False, list[str]()
     for part in tokens.parts():
         action, is_column = part.take().upper(), part.skip("COLUMN")
         changes_rows |= action in _ROW_ACTIONS and part.peek() in ("PARTITION", "TABLESPACE", "TABLE")
@@ -173,7 +188,8 @@ def _altered(tokens: _Tokens, table: TableId, database: str) -> TableChange:
         if action == "RENAME" and is_column:
             old = part.name().lower()
             part.skip("TO")
-            renamed[part.name().lower()] = old
+            filled.append(name := part.name())
+            renamed[name.lower()] = old
         elif action == "RENAME":
             part.skip("TO", "AS")
             new = part.table(database)
@@ -182,10 +198,19 @@ def _altered(tokens: _Tokens, table: TableId, database: str) -> TableChange:
             if part.skip("SET", "DROP") and part.peek() == "DEFAULT":
                 defaults[name] = part.default()
         elif action in ("ADD", "MODIFY", "CHANGE"):
-            if action == "CHANGE":
-                part.name()
+            old = part.name() if action == "CHANGE" else ""
             part.skip("(")
-            defaults |= _columns(part)
+            for column in (each for each in part.parts() if each.peek() not in _NOT_COLUMNS):
+                name = column.name()
+                if column.has_values() if action == "ADD" else old not in ("", name):
+                    filled.append(name)
+                defaults[name.lower()] = column.default()
     return TableChange(
-        kind="ALTER", table=new, origin=table, defaults=defaults, renamed_columns=renamed, changes_rows=changes_rows
+        kind="ALTER",
+        table=new,
+        origin=table,
+        defaults=defaults,
+        renamed_columns=renamed,
+        filled=tuple(filled),
+        changes_rows=changes_rows,
     )

@@ -5,16 +5,16 @@ from __future__ import annotations
 import logging
 import re
 from collections.abc import Iterator
-from contextlib import AbstractContextManager, closing, nullcontext
+from contextlib import AbstractContextManager, closing, nullcontext, suppress
 from typing import Any
 
-from ottla.connect.api import ConnectError, Json, SourceRecord
+from ottla.connect.api import ConfigError, ConnectError, Json, SourceRecord
 from ottla.connect.connectors.changes.envelope import TableId, source_of
 from ottla.connect.connectors.changes.log_task import LogTask
 from ottla.connect.connectors.changes.task import WAIT_S, Batches
 from ottla.connect.connectors.mysql import ddl
-from ottla.connect.connectors.mysql.binary_log import BinaryLog, Item, Rows, Shortcut, Statement, UnreadCommit
-from ottla.connect.connectors.mysql.columns import SOURCE, quote
+from ottla.connect.connectors.mysql.binary_log import BinaryLog, Incident, Item, Rows, Shortcut, Statement, UnreadCommit
+from ottla.connect.connectors.mysql.columns import SOURCE, Table, quote
 from ottla.connect.connectors.mysql.config import MySqlConfig
 from ottla.connect.connectors.mysql.database import Database, PositionLost
 from ottla.connect.connectors.mysql.dump import Dump
@@ -27,6 +27,17 @@ log = logging.getLogger("ottla.connect.mysql")
 
 def _names(statement: str, table: TableId) -> bool:
     return re.search(rf"(?<!\w){re.escape(table.table)}(?!\w)", statement.replace("``", "`"), re.IGNORECASE) is not None
+
+
+def _retyped(old: Table | None, new: Table | None) -> list[str]:
+    """Return the columns with another type or scale, whose values the server converts. Integers are one type."""
+
+    def kinds(table: Table | None) -> dict[str, Any]:
+        schemas = {column.name: column.schema for column in table.columns} if table else {}
+        return {name: (s.name or s.type.rstrip("123468"), s.parameters.get("scale")) for name, s in schemas.items()}
+
+    before = kinds(old)
+    return [name for name, kind in kinds(new).items() if before.get(name, kind) != kind]
 
 
 class MySqlTask(LogTask[MySqlConfig]):
@@ -108,8 +119,8 @@ class MySqlTask(LogTask[MySqlConfig]):
                 records += self._on_ddl(item) if item.is_ddl else self._reject_statement(item)
                 plain.clear()
                 continue  # the source offset moves past this statement with the next item
-            if isinstance(item, UnreadCommit):
-                self._on_unread_commit(item.xid)
+            if isinstance(item, UnreadCommit | Incident):
+                self._on_gap(item)
                 plain.clear()
                 continue
             if item is None:
@@ -117,7 +128,7 @@ class MySqlTask(LogTask[MySqlConfig]):
                     records += self.transactions.end(self._log.time_us // 1000)
             else:
                 layout, changes, delivered = item
-                self.note_columns(table := layout.table)
+                table = layout.table
                 source = self.source(table.id)
                 if changes[0][0] != "c" or delivered or layout.is_versioned or not self.has_plain_inserts(table):
                     self._on_rows(records, item, source)
@@ -148,20 +159,26 @@ class MySqlTask(LogTask[MySqlConfig]):
             self.is_replaying = at < delivered
             self.emit([] if self.is_replaying else records, table, operation, before, after, {**source, "row": at})
 
-    def _on_unread_commit(self, xid: str) -> None:
-        if self._is_takeover or not self.config.takes_snapshot:  # Debezium has read its changes, or they are not wanted
-            return
-        if again := [table for table in self.database.tables() if self.chunks.read_again(table)]:
-            text = (
-                "the XA transaction %s was prepared before the snapshot and is committed only now: reading %d tables "
-                "again. `ottla connect verify` names the rows that it deleted"
-            )
-            log.warning(text, xid, len(again))
+    def _on_gap(self, gap: UnreadCommit | Incident) -> None:
+        if isinstance(gap, Incident):
+            is_wanted, cause = self.config.snapshot_on_column_change, "the log lacks changes"
+        else:
+            is_wanted = not self._is_takeover  # otherwise Debezium has read its changes
+            cause = f"the XA transaction {gap.xid} was prepared before the snapshot and is committed only now"
+        tables = self.database.tables() if is_wanted and self.config.takes_snapshot else ()
+        if again := [table for table in tables if not self.config.has_signals(table) and self.chunks.read_again(table)]:
+            text = "%s: reading %d tables again. `ottla connect verify` names the rows that were deleted"
+            log.warning(text, cause, len(again))
 
     def _on_ddl(self, statement: Statement) -> list[SourceRecord]:
         changes, records = ddl.parse(statement.text, statement.database), list[SourceRecord]()
         self._layouts.on_ddl(changes)
-        origins = (change.origin for change in changes if change.kind == "ALTER")
+        origins = [change.origin for change in changes if change.kind == "ALTER"]
+        altered = [change.table for change in changes if change.kind == "ALTER" and self.config.wants(change.table)]
+        earlier = {table: self._described.get(table) for table in altered}
+        for table_id in altered if self.config.snapshot_on_column_change else ():
+            with suppress(ConfigError):  # the server logs a statement before the catalog shows its result
+                self.database.check_grant(table_id)
         changed = {table.table.lower() for table in (*origins, *(change.table for change in changes)) if table}
         for table_id in [table for table in self._described if _names(statement.text, table)]:
             if changes and table_id.table.lower() not in changed:  # the catalog may be ahead of the cached definition
@@ -175,11 +192,15 @@ class MySqlTask(LogTask[MySqlConfig]):
                 log.warning(text, statement.text, change.table)
             if change.kind == "ALTER" and change.origin is not None and change.origin != change.table:
                 self.chunks.on_renamed(change.origin, change.table if self.config.wants(change.table) else None)
-                if self.config.wants(change.table) and not self.config.wants(change.origin):
-                    text = "%s was renamed to %s. If its rows differ from the topic's, signal an incremental snapshot"
-                    log.warning(text, change.origin, change.table)
+                # gh-ost and pt-online-schema-change replace a table with a migrated copy.
+                if change.table in altered and (change.table in origins or not self.config.wants(change.origin)):
+                    self.on_migrated(change.table, [f"those of {change.origin}, which was renamed to it"])
             elif change.kind == "TRUNCATE" and (table := self.describe(change.table)):
                 self.emit(records, table, "t", None, None, self.source(table.id))
+            if change.table in altered:
+                names = [*change.filled, *_retyped(earlier[change.table], self._described.get(change.table))]
+                if names := [name for name in names if self.config.wants_column(change.table, name)]:
+                    self.on_migrated(change.table, names)
         if self.config.include_schema_changes:
             records += self._schema_changes(statement, changes)
         return records

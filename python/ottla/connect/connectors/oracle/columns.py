@@ -8,7 +8,7 @@ from typing import Any, Final, NamedTuple
 
 from ottla.connect.api import BYTES, FLOAT32, FLOAT64, INT8, INT16, INT32, INT64, STRING, Schema, optional
 from ottla.connect.connectors.changes.envelope import Converter, source_schema
-from ottla.connect.connectors.changes.types import ZONED, Modes, Type, iso
+from ottla.connect.connectors.changes.types import Modes, Type, iso
 
 SESSION: Final = (
     "ALTER SESSION SET NLS_DATE_FORMAT = 'YYYY-MM-DD HH24:MI:SS' NLS_TIMESTAMP_FORMAT = 'YYYY-MM-DD HH24:MI:SS.FF9' "
@@ -56,7 +56,7 @@ def _type(kind: str, precision: int | None, scale: int | None, modes: Modes) -> 
     if kind in ("BINARY_FLOAT", "BINARY_DOUBLE"):
         return FLOAT32 if kind == "BINARY_FLOAT" else FLOAT64, float
     if kind.endswith("TIME ZONE"):
-        return ZONED[0], lambda text: iso(_moment(text))
+        return modes.zoned_schema(0), lambda text: iso(_moment(text))
     if kind == "DATE" or kind.startswith("TIMESTAMP"):
         schema, convert = modes.timestamp_type(scale or 0)
         return schema, lambda text: convert(_moment(text))

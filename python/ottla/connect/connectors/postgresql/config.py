@@ -56,6 +56,13 @@ class PostgresConfig(LogConfig):
     include_unknown_datatypes: Annotated[
         bool, Setting("Write types that Debezium does not know as the bytes of their text, instead of as strings.")
     ] = False
+    reselect_unavailable_values: Annotated[
+        bool,
+        Setting(
+            "Select the large values that an update did not change from the table, instead of writing "
+            "unavailable.value.placeholder. True by default under Ottla's connector names."
+        ),
+    ] = False
     message_prefix_include_list: Annotated[str | None, names("The prefixes of logical messages to write")] = None
     message_prefix_exclude_list: Annotated[str | None, names("The prefixes of logical messages to exclude")] = None
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Sequence
 from contextlib import closing, contextmanager
+from dataclasses import replace
 from typing import Any, Final
 
 import psycopg
@@ -41,8 +42,11 @@ _COLUMNS: Final = """
         CASE attgenerated WHEN '' THEN pg_get_expr(adbin, adrelid) END
     FROM pg_attribute JOIN pg_type t ON t.oid = atttypid LEFT JOIN pg_attrdef ON (adrelid, adnum) = (attrelid, attnum)
     WHERE attrelid = %s AND attnum > 0 AND NOT attisdropped ORDER BY attnum"""
-_FILLED: Final = "SELECT attname FROM pg_attribute WHERE attrelid = %s AND attnum > 0 AND (attnotnull OR atthasmissing)"
-"""`atthasmissing` marks a column that was added with a default, also after that default has been dropped."""
+_PRESENT: Final = """
+    SELECT nspname, relname, relkind = 'p', attname, atttypid, atttypmod
+    FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace JOIN pg_attribute ON attrelid = c.oid
+    WHERE c.oid = %s AND attname = ANY(%s)"""
+_RESELECT_KEYS: Final = 500
 _TYPES: Final = """
     SELECT t.oid, typname, typbasetype, typtypmod,
         CASE WHEN typinput = 'array_in'::regproc AND typdelim = ',' THEN typelem END,
@@ -136,10 +140,6 @@ class Database:
             return None
         return self.logged(Relation(oid, table, True, [Attribute(True, *row[:3]) for row in self.query(_COLUMNS, oid)]))
 
-    def filled_columns(self, oid: int) -> list[str]:
-        """Return the columns that are NOT NULL, or that were added with a default."""
-        return [name for (name,) in self.query(_FILLED, oid)]
-
     def logged(self, relation: Relation, with_nulls: Collection[str] = ()) -> Table[PlainColumn]:
         """Return a table as the slot describes it. Keys, NOT NULL and defaults come from the current catalog.
 
@@ -219,6 +219,37 @@ class Database:
         while rows := self._texts(table, f"FETCH {self._config.max_batch_size} found"):
             yield rows
         self.query("CLOSE found")
+
+    def are_visible(self, transactions: Collection[int]) -> bool:
+        """Return whether queries see these committed transactions. The slot may send a commit before they do."""
+        _, end, running = self.query("SELECT pg_current_snapshot()::text")[0][0].split(":")
+        hidden = {int(xid) % 2**32 for xid in running.split(",") if xid}  # the slot sends the low 32 bits
+        return all(xid not in hidden and (xid - int(end)) % 2**32 >= 2**31 for xid in transactions)
+
+    def reselect(
+        self, relation: Relation, table: Table[PlainColumn], names: Collection[str], keys: Sequence[tuple[Any, ...]]
+    ) -> dict[tuple[Any, ...], Row]:
+        """Return the current rows with these keys, with those of the columns that still have their name and type."""
+        present = self.query(_PRESENT, relation.oid, [*names, *table.identity])
+        same = {row[3] for row in present if any(row[3:] == each[1:] for each in relation.attributes)}
+        if not table.identity or not same > set(table.identity):
+            return {}
+        table, rows = replace(table, columns=tuple(c for c in table.columns if c.name in same)), list[Row]()
+        selected, key = (SQL(", ").join(map(Identifier, each)) for each in (table.by_name, table.identity))
+        schema, name, is_partitioned = present[0][:3]
+        place = SQL("" if is_partitioned else "ONLY ") + Identifier(schema, name)
+        for at in range(0, len(keys), _RESELECT_KEYS):
+            parts = (SQL("({})").format(SQL(", ").join(map(Literal, each))) for each in keys[at : at + _RESELECT_KEYS])
+            sql = SQL("SELECT {} FROM {} WHERE ({}) IN ({})").format(selected, place, key, SQL(", ").join(parts))
+            try:
+                rows += self._texts(table, sql)
+            except psycopg.errors.InsufficientPrivilege as error:
+                raise ConfigError(
+                    "database.user",
+                    f"An update of {table.id} omits a large value that database.user cannot select ({error}). GRANT "
+                    f"SELECT ON {table.id} (BYPASSRLS for policies), or set reselect.unavailable.values=false.",
+                ) from error
+        return {table.identity_of(row): row for row in rows}
 
     def current_name(self, oid: int) -> TableId | None:
         return next((TableId(*row) for row in self.query(_NAME, oid)), None)

@@ -32,6 +32,8 @@ from ottla.connect.connectors.postgresql import pgoutput, replication
 from ottla.connect.connectors.postgresql.columns import SOURCE
 from ottla.connect.connectors.postgresql.config import PostgresConfig
 from ottla.connect.connectors.postgresql.database import Database, explained, open_connection
+from ottla.connect.connectors.postgresql.migrations import Columns
+from ottla.connect.connectors.postgresql.omitted import Omissions, Update
 from ottla.connect.connectors.postgresql.pgoutput import (
     FIRST_ROW,
     INSERT,
@@ -50,10 +52,9 @@ _OID: Final = struct.Struct(">I").unpack_from
 _IMPORTED: Final = ("lsn", "lsn_proc", "lsn_events_processed", "txId")
 _CATALOG_PAUSE: Final = 20
 """How many times longer than a check of the publication the pause after it is, since a catalog can be large."""
-_OMITTED: Final = (
-    "an update of %(table)s has %(placeholder)s in place of a large value that it did not change. Upserting sinks keep "
-    "the old value, but consumers, Streams, SQL and files get this text: ALTER TABLE %(table)s REPLICA IDENTITY FULL"
-)
+_FLUSH_S: Final = 1
+"""The time after which an asynchronous commit is in the flushed WAL: more than three times `wal_writer_delay`."""
+_STANDBY_WAIT_S: Final = 5
 _MESSAGE_KEY: Final = named(api.struct({"prefix": optional(STRING)}), "connector.postgresql.MessageKey")
 
 
@@ -61,7 +62,7 @@ class _Logged:
     """A captured table as the slot last described it."""
 
     def __init__(self, relation: Relation, database: Database) -> None:
-        self._relation, self._database, self._with_nulls = relation, database, set[str]()
+        self.relation, self._database, self._with_nulls = relation, database, set[str]()
         self._names = [attribute.name for attribute in relation.attributes]
         self.source: dict[str, Any] = {}
         """What the changes of `transaction` share."""
@@ -69,7 +70,7 @@ class _Logged:
         self._describe()
 
     def _describe(self) -> None:
-        self.table = table = self._database.logged(self._relation, self._with_nulls)
+        self.table = table = self._database.logged(self.relation, self._with_nulls)
         captured = [at for at, name in enumerate(self._names) if name in table.by_name]
         self._captured = captured if len(captured) < len(self._names) else None
         columns = list(enumerate(table.columns))
@@ -94,7 +95,7 @@ class PostgresTask(LogTask[PostgresConfig]):
     In the offset, `lsn_commit` points after the last complete transaction. `transaction` is the commit position of the
     next one, and `changes` is the number of its changes that were read. Debezium names that transaction by `txId`, and
     its last change by `lsn_proc`. `system` and `timeline` identify the WAL, and `published` is the last entry of the
-    publication whose table has been queued for a snapshot.
+    publication whose table has been queued for a snapshot. `migrations` describes `columns`.
     """
 
     explained = staticmethod(explained)
@@ -123,14 +124,19 @@ class PostgresTask(LogTask[PostgresConfig]):
         self._lsn = start["lsn_commit"]
         if start.get("snapshot"):  # these offset entries belong to the initial snapshot, not to a chunked snapshot
             offset = {name: value for name, value in offset.items() if name not in INITIAL_SNAPSHOT}
-        kept = {name: value for name, value in start.items() if name not in ("lists", "timeline", "published")}
+        self._columns = Columns(config, database.query, offset)
+        if self.follows and not offset and self._columns.read(self._wanted.values()):
+            self._columns.accept()
+        again = ("lists", "timeline", "published", "columns")
+        kept = {name: value for name, value in start.items() if name not in again}
         return {**kept, **self._server_offset(), **self.plan(offset, (), added)}
 
     def _open_replication(self) -> Replication:
         return Replication(open_connection(self.config, replication="database"), self.config.slot_name)
 
     def _server_offset(self) -> Json:
-        return self._identity if self._published is None else {**self._identity, "published": self._published}
+        published = {} if self._published is None else {"published": self._published}
+        return {**self._identity, **published, **self._columns.offset}
 
     def _start(self, offset: Json) -> tuple[dict[str, Any], Json]:
         """Find or create the slot. Return the offset to start at, and the committed one if it is usable."""
@@ -215,7 +221,8 @@ class PostgresTask(LogTask[PostgresConfig]):
         self._replication.start(self._lsn, publication.names())
         self._tables: dict[int, _Logged | None] = {}
         self._unavailable = Unavailable(unavailable(STRING, self.config.unavailable_value_placeholder))
-        self._with_omissions: set[TableId] = set()
+        self._omissions = Omissions(self.database, self.config.unavailable_value_placeholder)
+        self._has_new_relation, migrations = False, self._watch_columns()
         self._transaction, self._count = 0, 0
         """The commit position of the current transaction, or 0, and the number of its changes so far."""
         self._delivered = offset.get("transaction", 0), offset.get("changes", 0)
@@ -225,7 +232,7 @@ class PostgresTask(LogTask[PostgresConfig]):
         try:
             for records in self.follow():
                 yield records
-                self._replication.keep_alive(wants_position=self.chunks.pending is not None)
+                self._replication.keep_alive(wants_position=next(migrations) or self.chunks.pending is not None)
                 if self._replication.silent_s > replication.SILENCE_MAX_S:
                     with closing(open_connection(self.config)) as connection:
                         self._replication.check_sender(Database(self.config, connection).query)
@@ -237,6 +244,40 @@ class PostgresTask(LogTask[PostgresConfig]):
                     update_at_s = began_s + ADVANCE_INTERVAL_S + _CATALOG_PAUSE * (time.monotonic() - began_s)
         except PublicationMissing as error:
             raise self._without_publication(error) from error
+
+    def _watch_columns(self) -> Iterator[bool]:
+        """Report migrations once the slot has sent the changes before them. Yield whether that is awaited."""
+        while True:
+            began_s, self._has_new_relation = time.monotonic(), False
+            has_changed = self._columns.read(self.database.publication.tables().values())
+            next_s = time.monotonic() + max(_FLUSH_S, _CATALOG_PAUSE * (time.monotonic() - began_s))
+            if has_changed:
+                flushed_s = time.monotonic() + _FLUSH_S
+                while time.monotonic() < flushed_s:
+                    yield False
+                end = self.database.log_end()
+                while self._lsn < end:
+                    yield True
+                for migration in self._columns.accept():
+                    self.on_altered(migration.table)
+                    self.on_migrated(*migration)
+            pause_s = ADVANCE_INTERVAL_S if self.config.snapshot_on_column_change else float("inf")
+            while time.monotonic() < next_s + (0 if self._has_new_relation else pause_s):
+                yield False
+
+    def completed(self, records: list[SourceRecord]) -> Batches:
+        if transactions := self._omissions.transactions:
+            delay_s, until_s = 0.001, time.monotonic() + _STANDBY_WAIT_S
+            while not (is_visible := self.database.are_visible(transactions)):
+                if time.monotonic() > until_s:
+                    if "*" in self.database.query("SHOW synchronous_standby_names")[0][0]:
+                        break  # the commit may be waiting for this connector
+                    log.warning("an update is held until a standby confirms its commit (synchronous_standby_names)")
+                    until_s += 60
+                time.sleep(delay_s := min(2 * delay_s, WAIT_S))
+                yield []
+            self._omissions.fill(records, is_visible=is_visible)
+        yield from super().completed(records)
 
     def _without_publication(self, error: PublicationMissing) -> ConnectError:
         problem = f"Changes were made while the publication (publication.name) did not exist ({error})"
@@ -311,12 +352,20 @@ class PostgresTask(LogTask[PostgresConfig]):
         before = None if old is None else logged.row(old, is_key)
         after = None if new is None else logged.row(new)
         table, operation = logged.table, OPERATIONS[data[START]]
-        if after is not None and self._unavailable in after and table.id not in self._with_omissions:
-            self._with_omissions.add(table.id)
-            log.warning(_OMITTED, {"table": table.id, "placeholder": self._unavailable})
         if self.chunks.scans:
             self._note(table, operation, table.row(before), table.row(after))
+        count = len(records)
         self.emit(records, table, operation, before, after, source)
+        if after is not None and self._unavailable in after and len(records) > count and not self.is_replaying:
+            self._on_omission(records[-1], logged, table.named(before or after), table.named(after))
+
+    def _on_omission(self, record: SourceRecord, logged: _Logged, before: Row, after: Row) -> None:
+        table = logged.table
+        if not self.config.reselect_unavailable_values:
+            self._omissions.warn(table.id, "reselect.unavailable.values is false")
+        elif names := [name for name in record.value["after"] if after[name] is self._unavailable]:
+            update = Update(record, table, names, table.identity_of(before), table.identity_of(after))
+            self._omissions.add(logged.relation, update, self._source["txId"])
 
     def _note(self, table: Table[PlainColumn], operation: Any, before: Row | None, after: Row | None) -> None:
         known = {name: value for name, value in (after or {}).items() if value is not self._unavailable}
@@ -345,8 +394,9 @@ class PostgresTask(LogTask[PostgresConfig]):
             case Relation(oid, table):
                 self._tables[oid] = _Logged(message, self.database) if self.config.wants(table) else None
                 self.on_altered(table)
-                if logged := self._tables[oid]:
-                    self.note_columns(logged.table, self.database.filled_columns(oid))
+                if self._tables[oid]:
+                    self._has_new_relation = True
+                    self._columns.on_relation(message)
             case pgoutput.Truncate(oid):
                 kept = self._next_change(records, lsn)
                 if logged := self._tables[oid]:

@@ -87,8 +87,8 @@ def time_type(name: str, digits: int, modes: Modes) -> Type | None:
         case "timestamp":
             return _calendar(datetime.fromisoformat, modes.timestamp_type(digits))
         case "timestamptz":
-            size = 20 + digits if digits else 19
-            zoned: Type = ZONED[0], lambda value: value.isoformat(timespec="microseconds")[:size] + "Z"
+            schema, size = modes.zoned_schema(digits), 20 + digits if digits else 19
+            zoned: Type = schema, lambda value: value.isoformat(timespec="microseconds")[:size] + "Z"
             return _calendar(datetime.fromisoformat, zoned)
         case "interval" if modes.interval == "string":
             return named(STRING, "time.Interval"), _interval_text
