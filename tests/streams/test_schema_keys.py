@@ -166,6 +166,7 @@ def test_a_rekeyed_stream_follows_the_writer_of_its_table(setup: Setup) -> None:
     [
         ("string", "data.Uuid", str(UUID(int=7)), UUID(int=7)),
         ("int", "time.Date", 3, date(1970, 1, 4)),
+        ("string", "time.ZonedTimestamp", "2027-01-15T10:00:00.000000Z", datetime.fromisoformat("2027-01-15T11+01")),
         ("long", "time.MicroTimestamp", 5, datetime.fromisoformat("1970-01-01T00:00:00.000005Z")),
     ],
 )

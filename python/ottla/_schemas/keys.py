@@ -8,7 +8,7 @@ from __future__ import annotations
 import base64
 import json
 from collections.abc import Mapping
-from datetime import UTC, date, datetime, time
+from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
 from enum import Enum
 from typing import Any, Final, TypeAlias
@@ -25,7 +25,7 @@ A question mark marks a field that is null in the keys that were written without
 """
 
 _ENCODE: Final = json.JSONEncoder(ensure_ascii=False, separators=(",", ":"), sort_keys=True).encode
-_NATIVE: Final = (bytes, datetime, date, time, Decimal, UUID)
+_NATIVE: Final = (bytes, datetime, date, time, timedelta, Decimal, UUID)
 _SAME_KIND: Final = dict.fromkeys(("int", "long", "unsigned"), "number") | dict.fromkeys(
     ("string", "enum", "uuid"), "text"
 )
@@ -90,7 +90,7 @@ def _canonical(value: Any) -> Any:
             return value.isoformat()
         case int():
             return int(value)
-        case str() | UUID():
+        case _ if any("__str__" in vars(kind) for kind in type(value).__mro__[:-1]):  # a UUID, a duration, an address
             return str(value)
     raise TypeError(f"a key cannot hold a value of type {type(value).__name__}")
 

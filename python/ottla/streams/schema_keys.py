@@ -4,15 +4,18 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, replace
+from datetime import date, time, timedelta
+from decimal import Decimal
 from functools import cached_property, partial
 from typing import TYPE_CHECKING, Any, Protocol
-from uuid import UUID
 
 from msgspec import UNSET
 
 from ottla._schemas.framing import split_id, with_id
 from ottla._schemas.keys import fields_of, identity, key_change, shape_of
+from ottla._schemas.logical import DIGITS, logical_type, parse_moment
 from ottla._schemas.subjects import subject_for
+from ottla._schemas.types import TIMES, US
 from ottla.streams import serdes
 from ottla.streams.errors import KeyIdentityError
 from ottla.streams.serdes import Serde, WindowedSerde
@@ -144,11 +147,30 @@ def as_written_by(codec: Codec, key: Any, own: bytes) -> bytes:
 
 
 def _projected(value: Any, type_: Type) -> Any:
-    if type_.kind == "string" and isinstance(value, UUID):
-        return str(value)
+    if type_.kind == "array" and isinstance(value, list | tuple):
+        return [_projected(part, type_.parts[0]) for part in value]
     if type_.kind != "record" or not isinstance(fields := fields_of(value), Mapping):
-        return getattr(value, "value", value)  # of an enum
+        return _as_captured(getattr(value, "value", value), type_)  # of an enum
     return {field.name: _projected(fields[field.name], field.type) for field in type_.fields if field.name in fields}
+
+
+def _as_captured(value: Any, type_: Type) -> Any:
+    """Return the form that the CDC sources choose for a value, where its type allows several or lacks its class."""
+    meant = logical_type(type_)
+    if isinstance(value, timedelta) and type_.kind in ("int", "long"):
+        return value // timedelta(microseconds=1) * US // (meant.unit_ns if meant.kind == "time" else US)
+    if isinstance(value, Decimal) and type_.kind in ("string", "double", "record"):
+        text = f"{value:f}"
+        shortest = Decimal(text.rstrip("0") if "." in text else text)
+        return {"string": text, "double": float(value)}.get(type_.kind, shortest)
+    if type_.kind != "string" or value is None or isinstance(value, str | bytes | int | float):
+        return value
+    if meant.kind not in TIMES or not isinstance(value, date | time):
+        return str(value)  # a UUID, an IP address
+    whole, _, fraction = parse_moment(meant.kind, value.isoformat()).isoformat().removesuffix("+00:00").partition(".")
+    digits = dict(type_.connect_parameters).get(DIGITS, "6" if meant.kind == "timestamp" else "")
+    fraction = fraction.rstrip("0").ljust(int(digits) if digits.isdecimal() and len(digits) == 1 else 0, "0")
+    return f"{whole}.{fraction}Z" if fraction else f"{whole}Z"
 
 
 def whole_keys(serde: Serde[Any], topic: str) -> Callable[[bytes], Any]:
