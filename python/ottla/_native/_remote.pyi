@@ -127,8 +127,11 @@ class RemoteLog:
     def set_in_bucket(self, offsets: tuple[int, int, int], epochs: Sequence[tuple[int, int]]) -> None:
         """Apply a manifest. Local segments below its end may then be deleted."""
 
-    def continues(self, end_offset: int, last_epoch: int) -> bool:
-        """Return whether the local log reaches `end_offset`, with `last_epoch` before it."""
+    def continues(self, end_offset: int, last_epoch: int) -> bool | None:
+        """Return whether the local log reaches `end_offset`, with `last_epoch` before it; None for an older epoch."""
+
+    def has_batch_in(self, from_offset: int, end_offset: int) -> bool:
+        """Return whether a local batch has one of these offsets. Blocking."""
 
     def hold(self) -> tuple[int, int | None]:
         """Stop serving as the leader. Return a term, and the high watermark if the local log can be trusted."""

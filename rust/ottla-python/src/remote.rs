@@ -230,8 +230,13 @@ impl RemoteLog {
         self.0.set_in_bucket(in_bucket(offsets), &epochs);
     }
 
-    fn continues(&self, end_offset: i64, last_epoch: i32) -> bool {
+    fn continues(&self, end_offset: i64, last_epoch: i32) -> Option<bool> {
         self.0.continues(end_offset, last_epoch)
+    }
+
+    fn has_batch_in(&self, py: Python<'_>, from_offset: i64, end_offset: i64) -> PyResult<bool> {
+        py.detach(|| self.0.has_batch_in(from_offset..end_offset))
+            .map_err(|error| into_py(py, &error))
     }
 
     fn hold(&self) -> (u64, Option<i64>) {

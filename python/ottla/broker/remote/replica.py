@@ -53,6 +53,14 @@ MANIFEST_WAIT_S: Final = 5.0
 """How long a reader waits for the manifest, before it gets a retriable error."""
 
 
+async def continues_bucket(remote: RemoteLog, manifest: Manifest) -> bool:
+    """Return whether a local log reaches the end of a manifest, in the same history."""
+    if (continues := remote.continues(manifest.end_offset, manifest.last_epoch)) is not None:
+        return continues
+    # A replica that fetched after compaction may never have seen the last epoch. It then has no batch there.
+    return not await in_thread(partial(remote.has_batch_in, manifest.epochs[-1][1], manifest.end_offset))
+
+
 class Replica:
     """Keeps a local partition and its folder in the bucket consistent."""
 
@@ -394,7 +402,7 @@ class Replica:
         if manifest.end_offset < (local_start_offset := self.remote.status().local_start_offset):
             manifest = manifest.emptied(local_start_offset, wall_ms())
         manifest = await self._write_claim(manifest)
-        continues = self.remote.continues(manifest.end_offset, manifest.last_epoch)
+        continues = await continues_bucket(self.remote, manifest)
         if self.remote.status().is_held or not continues:
             term, _ = self.remote.hold()
             if not continues:

@@ -407,10 +407,18 @@ impl Partition {
     }
 
     /// Returns whether the local log reaches `end_offset`, with `last_epoch` before it. Non-blocking.
-    pub fn continues(&self, end_offset: i64, last_epoch: i32) -> bool {
+    ///
+    /// `None` means that the log has an older epoch there. A follower learns epochs from batches, so that is no proof
+    /// of another history if compaction has removed the batches: see `has_batch_in`.
+    pub fn continues(&self, end_offset: i64, last_epoch: i32) -> Option<bool> {
         let log = &lock(&self.state).log;
-        let is_known = end_offset > log.log_start_offset && last_epoch >= 0;
-        log.next_offset >= end_offset && (!is_known || log.epochs.epoch_of(end_offset - 1) == Some(last_epoch))
+        if log.next_offset < end_offset || end_offset <= log.log_start_offset || last_epoch < 0 {
+            return Some(log.next_offset >= end_offset);
+        }
+        let epoch = log.epochs.epoch_of(end_offset - 1);
+        epoch
+            .filter(|epoch| *epoch >= last_epoch)
+            .map(|epoch| epoch == last_epoch)
     }
 
     /// Stops serving as the leader until `resume`. Returns the term for that call, and the high watermark if the local

@@ -55,6 +55,25 @@ impl Partition {
         Ok(ranges)
     }
 
+    /// Returns whether a local batch has one of these offsets. Blocking.
+    ///
+    /// # Errors
+    /// `OffsetOutOfRange`, `MovedToBucket`, `Storage`, `LogOffline`, `LogClosed`.
+    pub fn has_batch_in(&self, offsets: Range<i64>) -> Result<bool> {
+        let (io, local_start_offset) = {
+            let log = &lock(&self.state).log;
+            (Arc::clone(&log.io), log.log_start_offset)
+        };
+        self.dir.wait_written(&io);
+        let ranges = self.local_ranges(offsets.start.max(local_start_offset)..offsets.end, 1)?;
+        let (Some((file, range)), mut base_offset) = (ranges.first(), [0; 8]) else {
+            return Ok(false);
+        };
+        let read = file.read_exact_at(&mut base_offset, range.start);
+        read.map_err(Error::storage("comparing the log with the bucket"))?;
+        Ok(i64::from_be_bytes(base_offset) < offsets.end)
+    }
+
     /// Prepares the upload of `offsets`, which must be committed, or of their first part if they span many segments.
     /// `producers` is the state before them. Blocking.
     ///
