@@ -32,6 +32,7 @@ from ottla.connect.auto_converter import AutoConfig, AutoConverter
 from ottla.connect.connectors.files.config import FilesConfig
 from ottla.connect.connectors.files.formats import Encoder
 from ottla.connect.connectors.iceberg.layout import Layout
+from ottla.connect.connectors.iceberg.task import IcebergTask
 from ottla.connect.connectors.sql_sink.config import UpsertConfig
 from ottla.connect.connectors.sql_sink.rows import write_of
 from ottla.connect.connectors.upserts import KeyFields
@@ -296,6 +297,7 @@ def test_subjects_that_disagree_about_a_number(topic: Topic) -> None:
     assert serializers.protobuf(topic.url, new, subject="renamed").deserialize(data[0]) == {"y": "v"}
 
 
+@pytest.mark.soak
 def test_a_protobuf_number_with_another_name_and_type_is_another_field(topic: Topic) -> None:
     (old,) = topic.add(message("int32 age = 1;"), {"age": 7})
     topic.add(message("bool vip = 1;"), {"vip": True})
@@ -321,7 +323,16 @@ def aliased(**fields: list[str]) -> dict[str, Any]:
     return record("R") | {"fields": [{"name": name, "aliases": names} | optional for name, names in fields.items()]}
 
 
-@pytest.mark.parametrize("last", [aliased(d=["c"], a=[]), aliased(d=["c", "a"], a=[]), aliased(d=["c", "a"])])
+@pytest.mark.parametrize(
+    "last",
+    [
+        aliased(d=["c"], a=[]),
+        *(
+            pytest.param(last, marks=pytest.mark.soak)
+            for last in (aliased(d=["c", "a"], a=[]), aliased(d=["c", "a"]), aliased(d=["c"]))
+        ),
+    ],
+)
 def test_avro_aliases_are_resolved_as_by_the_library(topic: Topic, last: dict[str, Any]) -> None:
     versions, names = [aliased(a=[]), aliased(c=["a"]), last], [field["name"] for field in last["fields"]]
     for n, version in enumerate(versions, 1):
@@ -332,6 +343,7 @@ def test_avro_aliases_are_resolved_as_by_the_library(topic: Topic, last: dict[st
         assert [{name: row[name] for name in names} for row in found] == rows
 
 
+@pytest.mark.soak
 def test_a_table_that_has_followed_an_alias_rejects_a_new_field_of_that_name(topic: Topic) -> None:
     topic.add(aliased(a=[]), {"a": 1})
     topic.add(aliased(c=["a"]), {"c": 2})
@@ -451,6 +463,18 @@ def test_a_file_sink_counts_expanded_records(topic: Topic) -> None:
     with alone(topic.broker.bootstrap_servers, topic.directory, file):
         files = wait_until(lambda: len(found := sorted(directory.rglob("[!._]*.jsonl"))) == 3 and found)
     assert [json.loads(line)["n"] for each in files for line in each.read_text().splitlines()] == list(range(9))
+
+
+def test_a_table_converts_expanded_records_in_parts(topic: Topic, monkeypatch: pytest.MonkeyPatch) -> None:
+    sizes, put = list[int](), IcebergTask.put
+    monkeypatch.setattr(IcebergTask, "put", lambda task, records: sizes.append(len(records)) or put(task, records))  # type: ignore[func-returns-value]
+    monkeypatch.setattr("ottla.connect.runtime.topic_sink.EXPANDED_BYTES_MAX", 1500)
+    topic.add(
+        record("R", n="long", e={"type": "enum", "name": "E", "symbols": ["a", "s" * 1000]}),
+        *({"n": n, "e": "a"} for n in range(5)),
+    )
+    assert [row["n"] for row in topic.table("slow", *SLOW)] == list(range(5))
+    assert max(sizes) == 2
 
 
 def test_a_subject_with_more_versions_than_are_searched(topic: Topic, monkeypatch: pytest.MonkeyPatch) -> None:
