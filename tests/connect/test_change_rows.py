@@ -19,6 +19,7 @@ from ottla.connect.connectors.mysql.numbers import decimal_decoder, time_decoder
 from ottla.connect.connectors.postgresql.columns import SOURCE, SqlType, column
 from ottla.connect.connectors.postgresql.config import PostgresConfig
 from ottla.connect.connectors.postgresql.pgoutput import Unavailable
+from ottla.connect.pipeline import own_defaults
 from ottla.connect.runtime.parts import Parts, make_parts
 
 DEBEZIUM = "io.debezium.connector.postgresql.PostgresConnector"
@@ -134,6 +135,12 @@ def test_our_own_names_keep_values(transform: str) -> None:
 def test_debeziums_name_keeps_its_bytes() -> None:
     after = json.loads(text_of(DEBEZIUM))["after"]
     assert (after["total"], after["due"], after["stock"], after["term"]) == ("BOI=", 20833, 10, 34560000000001)
+
+
+def test_an_outbox_is_not_read_again_after_a_migration() -> None:
+    plain = {"connector.class": "Postgres"}
+    outbox = plain | {"transforms": "a", "transforms.a.type": "io.debezium.transforms.outbox.EventRouter"}
+    assert [own_defaults(each)["snapshot.on.column.change"] for each in (plain, outbox)] == ["true", "false"]
 
 
 def test_a_chosen_format_wins_over_our_defaults() -> None:

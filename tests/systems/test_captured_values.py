@@ -129,7 +129,7 @@ def test_the_pages_converters_keep_decimals_and_nulls(server: PostgreSql, tmp_pa
     expected = {"id": 1, "total": Decimal("12.50"), "stock": None, "big": Decimal(WIDE[10:39] + "0"), "wide": WIDE}
     expected |= {"free": WIDE, "due": date(2027, 1, 15), "never": None, "rank": 3}
     assert repr(parquet.read_table(result).to_pylist()) == repr([expected])
-    assert repr(tables.read(tmp_path / "t")[-1]) == repr(expected)
+    assert repr([row for row in tables.read(tmp_path / "t") if row["id"] == 1]) == repr([expected])
 
 
 def test_sql_and_tables_end_equal_to_the_database(server: PostgreSql, tmp_path: Path) -> None:

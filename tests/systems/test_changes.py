@@ -104,6 +104,18 @@ def test_incremental_snapshots_by_signal(shop: Shop) -> None:
     assert (last["after"]["id"], last["source"]["snapshot"]) == (0, "incremental")
 
 
+@only(PostgreSql)
+def test_a_snapshot_that_is_stopped_and_one_without_a_key(shop: Shop) -> None:
+    shop.run("CREATE TABLE signals (id VARCHAR(42) PRIMARY KEY, type VARCHAR(32), data VARCHAR(2048))")
+    shop.run("INSERT INTO t VALUES (1, 1); CREATE TABLE u AS SELECT generate_series(1, 5) n")
+    with shop.source(snapshot_mode="no_data", signal_data_collection="public.signals", max_batch_size=2) as source:
+        shop.signal("pause-snapshot")
+        shop.signal("execute-snapshot", data_collections=["public.t", "public.u"])
+        shop.signal("stop-snapshot", data_collections=["public.t"])
+        shop.signal("resume-snapshot")
+        assert [change for change in told(source, 9) if change[0] != "signals"] == [("u", "r", n) for n in range(1, 6)]
+
+
 @only(MySql)
 def test_a_signal_that_fails_is_read_again(shop: Shop) -> None:
     shop.run("CREATE TABLE signals (id VARCHAR(42) PRIMARY KEY, type VARCHAR(32), data VARCHAR(2048))")

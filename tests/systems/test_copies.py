@@ -6,6 +6,7 @@ import json
 import random
 import subprocess
 import sys
+from collections import deque
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from datetime import datetime, time
@@ -73,7 +74,7 @@ class Copy:
         url = "postgresql://postgres@{}/postgres" if isinstance(target, PostgreSql) else "mysql://root@{}/copy"
         self.sink = {"connector.class": "SqlSink", "connection.url": url.format(f"127.0.0.1:{target.port}")}
         self.sink |= {"table.name.format": "copy.t", "topics": self.topic, **texts(sink)}
-        self.produced: list[Any] = []
+        self.produced: Any = []
         target.execute("DROP SCHEMA IF EXISTS copy" + " CASCADE" * isinstance(target, PostgreSql))
         target.execute("CREATE SCHEMA copy")
 
@@ -87,7 +88,7 @@ class Copy:
             place = {"topic": self.topic, "partition": 0, "offset": 0, "timestamp_ms": 0}
             consumed = (SimpleNamespace(key=p[2], value=p[3], headers=p[5], **place) for p in produced)
             task.put(list(map(converters.from_kafka, consumed)))
-            assert not task.context.reported
+            assert not task.context.reported, [str(error) for _, error in task.context.reported]
 
         try:
             task.start()
@@ -261,6 +262,22 @@ def test_a_restart_inside_key_changes(servers: Any, target: type, table: str, ro
                 copy.assert_equal(["id", "v"])
 
 
+def test_a_key_change_whose_creation_arrives_first(servers: Any) -> None:
+    """Its halves are in different partitions. Without the old row, the record is rejected."""
+    with copying(servers, PostgreSql, PostgreSql) as copy:
+        copy.run(f"{LARGE}; INSERT INTO t VALUES (1, repeat('a', 9000))")
+        copy.catch_up()
+        copy.run("UPDATE t SET id = 2")
+        copy.catch_up()
+        first, deletion, tombstone, creation = copy.produced
+        copy.target.execute("TRUNCATE copy.t, copy.ottla_key_changes")
+        with pytest.raises(AssertionError, match="neither in the record nor in the table"), copy.writing() as put:
+            put([creation])
+        with copy.writing() as put:
+            put([first, creation, deletion, tombstone])
+        copy.assert_equal(["id", "v"])
+
+
 def test_key_changes_without_a_table_for_notes(servers: Any, caplog: pytest.LogCaptureFixture) -> None:
     with copying(servers, PostgreSql, PostgreSql, auto_create=False) as copy:
         copy.target.execute("CREATE TABLE copy.t (id INT PRIMARY KEY, v TEXT)")
@@ -280,6 +297,7 @@ def test_one_transaction_changes_more_keys_than_notes_are_kept_in_memory(servers
     half = limits.lower("connect.connectors.sql_sink.moves._IN_MEMORY_MAX", 3) + 2
     with copying(servers, PostgreSql, PostgreSql, auto_create=False) as copy:
         copy.source = Source(copy.source.settings, max_batch_size=1_000)
+        copy.produced = deque(maxlen=0)  # they would take gigabytes
         copy.target.execute("CREATE TABLE copy.t (id INT PRIMARY KEY, v TEXT)")
         copy.run(f"{DEFERRED}; INSERT INTO t SELECT n, n FROM generate_series(1, {2 * half}) n")
         copy.catch_up()
@@ -317,6 +335,12 @@ def test_the_settings_of_debeziums_sink(servers: Any) -> None:
         copy.run("DELETE FROM t")  # skipped without delete.enabled
         copy.catch_up()
         assert copy.target.execute("SELECT to_jsonb(t) FROM copy.t") == [({"id": 1, "v": 1},)]
+        copy.source.settings["skipped_operations"] = "none"
+        for is_enabled, count in (("false", 1), ("true", 0)):
+            copy.sink["truncate.enabled"] = is_enabled
+            copy.run("TRUNCATE t")
+            copy.catch_up()
+            assert len(copy.target.execute("TABLE copy.t")) == count
 
 
 @pytest.mark.parametrize(("source", "target"), [(PostgreSql, MariaDb), (MySql, PostgreSql)])

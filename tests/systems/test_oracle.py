@@ -96,6 +96,24 @@ def test_polling(server: Oracle, mode: str, has_key: bool) -> None:
 
 
 @light
+def test_a_truncation_an_undo_without_its_sequence_and_missing_redo(server: Oracle) -> None:
+    with Source(settings(server), snapshot_mode="no_data", skipped_operations="none") as source:
+        server.set("0000000A00000007", 1, 0)
+        server.set("0000000A00000007", 2, 0)
+        server.log("0000000AFFFFFFFF", 2, "delete", 2, is_undo=True)
+        server.log("0000000A00000007", 7, "commit;")
+        for xid, ddl in (("a", "alter table t move;"), ("b", "truncate table t;")):
+            server.log(xid, 5, ddl)
+            server.commit(xid)
+        assert [(value["op"], value["after"]) for value in source.values(2)] == [("c", {"ID": 1, "N": 0}), ("t", None)]
+    server.log("c", 34, "missing")
+    server.write({3: 0})
+    for _ in range(2):
+        with pytest.raises(ConnectError, match="misses redo"):
+            one_by_one(source, 1)
+
+
+@light
 @pytest.mark.parametrize("sequence", [7, 8])
 def test_a_deleted_archived_log(server: Oracle, sequence: int) -> None:
     with Source(settings(server), snapshot_mode="no_data") as source:

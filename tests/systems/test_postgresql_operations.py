@@ -78,6 +78,28 @@ def test_a_slot_that_was_created_again(server: PostgreSql) -> None:
     assert_lost(source, [0, 1])
 
 
+def test_a_slot_that_the_server_has_invalidated(server: PostgreSql) -> None:
+    source = started(server)
+
+    def is_lost() -> bool:
+        for sql in ("CREATE TABLE x (); DROP TABLE x; SELECT pg_switch_wal()", "CHECKPOINT"):
+            server.execute(sql)
+        return bool(server.execute("SELECT FROM pg_replication_slots WHERE wal_status = 'lost'"))
+
+    try:
+        for sql in (
+            "ALTER SYSTEM SET max_slot_wal_keep_size = 0",
+            "SELECT pg_reload_conf()",
+            "INSERT INTO t VALUES (1)",
+        ):
+            server.execute(sql)
+        wait_until(is_lost, lambda: "the slot is valid")
+    finally:
+        server.execute("ALTER SYSTEM RESET max_slot_wal_keep_size")
+        server.execute("SELECT pg_reload_conf()")
+    assert_lost(source, [0, 1])
+
+
 def test_a_slot_in_a_cluster_that_was_restored_from_a_dump(server: PostgreSql, tmp_path: Path) -> None:
     """Its positions are lower than the stored one."""
     server.execute("SELECT pg_switch_wal()")

@@ -22,6 +22,7 @@ from ottla.connect.api import (
     ConfigError,
     ConnectError,
     Position,
+    RetriableError,
     SinkRecord,
     TopicPartition,
     struct,
@@ -136,6 +137,22 @@ def test_poisoned_records_keep_the_position_until_they_are_tolerated(server: Any
         task.flush()
         zombie.put(batch[:1])
     assert logged(server) == [0, 2, 8]
+
+
+def test_a_conflict_leaves_nothing_of_its_batch(server: Any) -> None:
+    """The runtime repeats the call. A deadlock has the same class of error."""
+    if not isinstance(server, PostgreSql):
+        pytest.skip("the trigger is PostgreSQL's")
+    server.execute("""CREATE SEQUENCE shop.calls OWNED BY shop.log.n;
+        CREATE OR REPLACE FUNCTION shop.conflict() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
+            IF nextval('shop.calls') = 2 THEN RAISE serialization_failure; END IF; RETURN NEW; END $$;
+        CREATE TRIGGER conflict BEFORE INSERT ON shop.log FOR EACH ROW EXECUTE FUNCTION shop.conflict()""")
+    batch = records(*((None, {"n": n}) for n in range(3)))
+    with sink(server, **APPEND) as task:
+        with pytest.raises(RetriableError):
+            task.put(batch)
+        task.put(batch)
+    assert logged(server) == [0, 1, 2]
 
 
 def test_a_full_target(server: Any) -> None:

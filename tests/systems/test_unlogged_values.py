@@ -277,6 +277,19 @@ def test_an_update_has_its_unchanged_large_values(shop: Shop, script: str, expec
 
 
 @only(PostgreSql)
+@pytest.mark.parametrize("change", ["UPDATE t SET n = 1", "UPDATE t SET id = -id", "ALTER TABLE t DROP n"])
+def test_changes_while_rows_with_large_values_are_read_again(shop: Shop, change: str) -> None:
+    copy = large(shop, incremental_snapshot_chunk_size=1)
+    shop.run(ADD_FIELD)
+    with copy.source:
+        wait_until(lambda: copy.poll() or len(copy.records) > 3, lambda: "no row is read again", 20)
+        shop.run(change)
+        if change.startswith("ALTER"):  # the first row keeps the column
+            del copy.records[-1].value["after"]["n"]
+        copy.catch_up()
+
+
+@only(PostgreSql)
 def test_large_values_of_many_rows_with_a_key_of_several_columns(shop: Shop) -> None:
     shop.run("""CREATE TABLE "U%" (a TEXT, b TIMESTAMPTZ, n INT, doc TEXT, PRIMARY KEY (b, a))""")
     shop.run('ALTER TABLE "U%" ALTER doc SET STORAGE EXTERNAL')
