@@ -40,6 +40,7 @@ FILLER: Final = "filler"
 """The only repeated key, so that the cleaner removes records. Readers skip it."""
 TIMEOUT_S: Final = 2.0
 GROUP, TRANSACTION = 0, 1
+GAPS_MAX: Final = 10
 ENDS_A_TRANSACTION: Final = frozenset(
     {
         ErrorCode.INVALID_PRODUCER_EPOCH,
@@ -101,7 +102,7 @@ class Client:
         Args:
             message: The request, or a function that builds it for each attempt.
         """
-        pause_s = 0.0
+        pause_s, gaps = 0.0, 0
         while True:
             peer = self._peers.get(await self._find(target))
             try:
@@ -114,7 +115,10 @@ class Client:
                     self.world.tell("refused", self.name, api.name, target, code.name)
                     if self.transactional_id and code in ENDS_A_TRANSACTION:
                         raise TransactionEnded
-                    assert code.retriable, f"{self.name} cannot retry {code.name} of {api.name}: {answer}"
+                    # A deposed leader lacks its successor's batches, as in Kafka. After a loss, the error persists.
+                    gaps += (is_gap := code is ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER)
+                    may_retry = code.retriable or (is_gap and gaps <= GAPS_MAX)
+                    assert may_retry, f"{self.name} cannot retry {code.name} of {api.name}: {answer}"
             except KafkaError:
                 if peer is not None and peer.connection is not None:
                     peer.connection.close("the request was given up")
