@@ -14,7 +14,7 @@ import trio
 from msgspec.structs import replace
 
 from ottla._common.topics import is_internal
-from ottla._native import DataPlane
+from ottla._native import DataPlane, Partition
 from ottla._protocol.messages.alter_replica_log_dirs import (
     AlterReplicaLogDirPartitionResult,
     AlterReplicaLogDirsRequest,
@@ -89,9 +89,16 @@ class LogApi:
             if partitions
         }
         deadline_s = trio.current_time() + request.timeout_ms / 1000
-        with trio.move_on_at(deadline_s):
-            await self._checkpoint(deleted)
-        return DeleteRecordsResponse(
+        find = self.plane.partition
+        changed = [
+            partition
+            for topic, results in deleted.items()
+            for result in results
+            if result.error_code is ErrorCode.NONE and (partition := find(topic, result.partition_index))
+        ]
+        remote = [partition for partition in changed if partition.is_remote]
+        await self._checkpoint(changed, deadline_s)
+        response = DeleteRecordsResponse(
             topics=tuple(
                 [
                     DeleteRecordsTopicResult(
@@ -102,21 +109,16 @@ class LogApi:
                 ]
             )
         )
+        await self._checkpoint(remote, deadline_s)  # their local starts have waited for an upload, or tiering's end
+        return response
 
-    async def _checkpoint(self, deleted: Mapping[str, tuple[DeleteRecordsPartitionResult, ...]]) -> None:
+    async def _checkpoint(self, partitions: Sequence[Partition], deadline_s: float) -> None:
         """Checkpoint the new log start offsets, so that a crash does not restore the deleted records."""
-        plane = self.plane
-        log_dirs = {
-            partition.log_dir
-            for topic, results in deleted.items()
-            for result in results
-            if result.error_code is ErrorCode.NONE and (partition := plane.partition(topic, result.partition_index))
-        }
-        for log_dir in log_dirs:
+        for log_dir in {partition.log_dir for partition in partitions}:
             # Ignore failures, because deleting records must work on a full disk. The periodic checkpoint retries, and
             # reports errors.
-            with suppress(KafkaError, OSError):
-                await in_thread(partial(plane.write_checkpoints, log_dir), limiter=self.disk_threads[log_dir])
+            with trio.move_on_at(deadline_s), suppress(KafkaError, OSError):
+                await in_thread(partial(self.plane.write_checkpoints, log_dir), limiter=self.disk_threads[log_dir])
 
     async def _deleted_everywhere(
         self, topic: str, result: DeleteRecordsPartitionResult, deadline_s: float

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import shutil
 from collections.abc import Mapping
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
@@ -107,6 +108,22 @@ def test_deleted_data_does_not_return_when_tiering_is_on_again(
         wait_offloaded(broker.admin, "t", 13)
         assert listed(broker.admin, "t", EARLIEST) == 3
         assert table(broker) == [pairs[3], *pairs[5:]]
+
+
+def test_a_deletion_that_waited_for_the_bucket_is_checkpointed_when_tiering_ends(
+    tmp_path: Path, settings: dict[str, str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The local start had waited for an upload. With operators, seed 70000260 got the records back after a crash."""
+    with ottla.embedded(data_dir=tmp_path / "data", settings=settings) as broker, ThreadPoolExecutor() as pool:
+        broker.create_topic("t", configs=TIERED | {"local.retention.bytes": "-2"})
+        with monkeypatch.context() as patched, Admin(broker.bootstrap_servers) as admin:
+            fail_store(patched)
+            produce(broker.bootstrap_servers, "t", numbered(5))
+            deleted = pool.submit(admin.topics.delete_records, {AT: 3})
+            wait_until(lambda: listed(broker.admin, "t", EARLIEST) == 3)
+            alter(broker.admin, OFF)
+            assert deleted.result() == {AT: 3}
+            assert "t 0 3" in next(tmp_path.rglob("log-start-offset-checkpoint")).read_text()
 
 
 def test_the_deletion_of_the_objects_resumes_after_a_restart(
