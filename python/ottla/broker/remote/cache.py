@@ -83,6 +83,7 @@ class Cache:
         self._capacity_bytes = capacity_bytes
         self._chunks: dict[tuple[Reader, int], tuple[int, float]] = {}
         """Size and expiry time, by partition and end offset."""
+        self._unmissed: set[tuple[Reader, int]] = set()
         self._readers: Counter[Reader] = Counter()
         self._added = trio.Event()
 
@@ -95,6 +96,12 @@ class Cache:
     def has(self, reader: Reader, end_offset: int) -> bool:
         return (reader, end_offset) in self._chunks
 
+    def may_have_crossed(self, reader: Reader, end_offset: int) -> bool:
+        """Return True for the first miss of a cached chunk, which may be older than it. A second one needs a reload."""
+        is_first = (reader, end_offset) in self._unmissed
+        self._unmissed.discard((reader, end_offset))
+        return is_first
+
     def add(self, reader: Reader, end_offset: int, size_bytes: int) -> None:
         """Account for a chunk that is about to be cached. It is kept even if it alone exceeds the capacity."""
         if self.has(reader, end_offset):
@@ -102,6 +109,7 @@ class Cache:
         while self._chunks and self.size_bytes + size_bytes > self._capacity_bytes:
             self._evict(*next(iter(self._chunks)))
         self._chunks[reader, end_offset] = size_bytes, trio.current_time() + KEPT_S
+        self._unmissed.add((reader, end_offset))
         self._readers[reader] += 1
         self.size_bytes += size_bytes
         self._added.set()
@@ -112,6 +120,7 @@ class Cache:
 
     def _evict(self, reader: Reader, end_offset: int) -> None:
         self.size_bytes -= self._chunks.pop((reader, end_offset))[0]
+        self._unmissed.discard((reader, end_offset))
         self._readers[reader] -= 1
         if not self._readers[reader]:
             del self._readers[reader]
@@ -230,7 +239,7 @@ class Reader:
         run = _Run(manifest, version, place, footer, range(number, number + 1))
         if (download := self._downloads.get(run.names()[0])) is not None:
             await download.wait()
-        else:
+        elif not self._cache.may_have_crossed(self, footer.chunks[number].end_offset):
             self._missed_end = footer.chunks[number].end_offset
             await self._download(run, self._begin(run))
 

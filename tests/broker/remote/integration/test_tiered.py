@@ -14,6 +14,8 @@ from ottla._objects.directory import DirectoryStore
 from ottla._objects.store import Fetched, StoreError
 from ottla.broker.config import InvalidConfig
 from ottla.broker.remote import folder, replica
+from ottla.broker.remote.cache import Cache, Reader
+from ottla.broker.remote.core.manifest import Manifest
 from ottla.client import EARLIEST, LATEST, MAX_TIMESTAMP, NewTopic, ResourceType, TopicPartition
 from ottla.client.sync import Consumer, Producer, ShareConsumer
 from ottla.errors import ErrorCode, KafkaError
@@ -88,6 +90,26 @@ def test_a_long_read_downloads_each_byte_once_and_in_runs(
     assert sum(end - start for _, start, end in spans) // len(values[0]) == 30
     assert spans[0][1:] < (0, 3 << 20), "a miss needs only one chunk"
     assert len(spans) <= 6, "there are ten chunks"
+
+
+def test_a_miss_that_crosses_its_chunk_downloads_nothing(
+    broker: EmbeddedBroker, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    load, downloaded = Reader._load, list[int]()
+
+    async def load_twice(reader: Reader, offset: int, manifest: Manifest) -> None:
+        await load(reader, offset, manifest)
+        before = reader.downloaded_bytes
+        await load(reader, offset, manifest)
+        downloaded.append(reader.downloaded_bytes - before)
+
+    monkeypatch.setattr(Reader, "_load", load_twice)
+    monkeypatch.setattr(Cache, "ahead_bytes", lambda _: 0)
+    topic = broker.create_topic(configs=TIERED)
+    produce(broker.bootstrap_servers, topic, numbered(12))
+    wait_offloaded(broker.admin, topic, 8)
+    assert consume(broker.bootstrap_servers, topic, 12) == numbered(12)
+    assert downloaded[0] == 0
 
 
 def test_list_offsets_responds_as_kafka(broker: EmbeddedBroker) -> None:
