@@ -25,7 +25,9 @@ def test_a_former_leader_does_not_confirm_a_deletion(monkeypatch: pytest.MonkeyP
     def latest(api: LogApi) -> Any:
         return api.metadata.image.partition(*at)
 
-    async def lose_leadership(api: LogApi, _: Any) -> None:
+    async def lose_leadership(api: LogApi, partitions: list[Any], _: float) -> None:
+        if not partitions:
+            return
         await trio.to_thread.run_sync(cluster.admin.replicas.reassign, {at: [3 - node_id, node_id]})
         await trio.to_thread.run_sync(cluster.admin.replicas.elect_leaders, [at])
         partition, registration = api.plane.partition(*at), partial(latest, api)
