@@ -79,7 +79,7 @@ announce-test:
 	@echo "make test takes up to $(if $(SLOW),15,10) minutes on two cores, after the build of \`make run\`. \`make quick\` takes one."
 
 test-rust:
-	+$(if $(SLOW),$(CARGO_TEST),OTTLA_SIM_RUNS=10 $(CARGO_TEST) -- --skip recovery_crashes)
+	+$(if $(SLOW),OTTLA_SIM_RUNS=20 $(CARGO_TEST),OTTLA_SIM_RUNS=10 $(CARGO_TEST) -- --skip recovery_crashes)
 
 test-simulation: $(NATIVE) $(TEST_DEPS)
 	nice -n 19 $(BIN)/python -m tests.simulation.cluster 0 --count $(SEEDS)
