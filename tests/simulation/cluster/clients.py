@@ -40,7 +40,6 @@ FILLER: Final = "filler"
 """The only repeated key, so that the cleaner removes records. Readers skip it."""
 TIMEOUT_S: Final = 2.0
 GROUP, TRANSACTION = 0, 1
-GAPS_MAX: Final = 10
 ENDS_A_TRANSACTION: Final = frozenset(
     {
         ErrorCode.INVALID_PRODUCER_EPOCH,
@@ -69,6 +68,8 @@ class Client:
         self.transactional_id: str | None = None
         self.replica: int | None = None
         """The broker to fetch from instead of the leader."""
+        self.gaps_max = 0
+        """How often to retry a sequence error, which a deposed leader gives as in Kafka. After a loss, it persists."""
         self._peers: dict[int, Peer] = {}
         self._targets: dict[Target, int] = {}
         self._leader_epochs: dict[Target, int] = {}
@@ -115,9 +116,8 @@ class Client:
                     self.world.tell("refused", self.name, api.name, target, code.name)
                     if self.transactional_id and code in ENDS_A_TRANSACTION:
                         raise TransactionEnded
-                    # A deposed leader lacks its successor's batches, as in Kafka. After a loss, the error persists.
                     gaps += (is_gap := code is ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER)
-                    may_retry = code.retriable or (is_gap and gaps <= GAPS_MAX)
+                    may_retry = code.retriable or (is_gap and gaps <= self.gaps_max)
                     assert may_retry, f"{self.name} cannot retry {code.name} of {api.name}: {answer}"
             except KafkaError:
                 if peer is not None and peer.connection is not None:

@@ -146,7 +146,7 @@ class Workload:
 
     async def _run(self, client: Client, name: str) -> None:
         self._processes.append(PROCESS.get() or Process(""))
-        random, self._doing[name] = self._cluster.random, "the first read"
+        random, self._doing[name], client.gaps_max = self._cluster.random, "the first read", 10
         described = await self._describe(client, name)
         if self._predecessor is not None:
             await self._inherit(client, self._predecessor, described)
