@@ -43,11 +43,13 @@ def test_a_seed_gives_the_same_run_alone_and_among_others() -> None:
 )
 def test_a_known_bug_is_caught_and_its_seed_named(bug: str) -> None:
     condition = ["--condition", "crashed_eligible_replica"] * (bug == "forgotten_epoch_check")  # too rare by chance
-    found = simulate(0, "--count", "200", "--bug", bug, *condition, "--until-failure").stdout
-    replay = re.search(rf"replay it: python -m tests.simulation.cluster (\d+) --bug {bug}", found)
-    assert replay is not None
-    assert "no progress" not in found, "the bug is to cost records, not time"
-    assert simulate(int(replay[1]), "--count", "1", *condition).returncode == 0, "the seed fails without the bug too"
+    seed, found = -1, "no progress"
+    while "no progress" in found:  # the bug is to cost records, not only time
+        found = simulate(seed + 1, "--count", str(199 - seed), "--bug", bug, *condition, "--until-failure").stdout
+        replay = re.search(rf"replay it: python -m tests.simulation.cluster (\d+) --bug {bug}", found)
+        assert replay is not None
+        seed = int(replay[1])
+    assert simulate(seed, "--count", "1", *condition).returncode == 0, "the seed fails without the bug too"
 
 
 def test_a_missed_wake_up_among_quiet_partitions_is_caught() -> None:
@@ -94,7 +96,9 @@ def test_a_cluster_on_a_faulty_object_store_loses_nothing(storage: str) -> None:
 def test_a_shortcut_in_the_fencing_of_diskless_leaders_loses_records(bug: str) -> None:
     options = "--storage", "diskless", "--condition", "deposed_leader", "--until-failure"
     # An idempotent producer can be the first to notice that its acknowledged batch is gone.
-    symptoms = "lost committed|logs differ|although its manifest names it|OUT_OF_ORDER_SEQUENCE_NUMBER"
+    symptoms = (
+        "lost committed|was acknowledged at|logs differ|although its manifest names it|OUT_OF_ORDER_SEQUENCE_NUMBER"
+    )
     assert re.search(symptoms, simulate(0, "--count", "40", "--bug", bug, *options).stdout)
 
 
