@@ -449,6 +449,7 @@ VALUES = {
 DIFFERENCES = {
     "window-close": "Results on window close",
     "late-session": "Late records of a session",
+    "old-aggregate": "The old value of an aggregate, without a cache",
     "unmatched": "Unmatched records in left and outer joins",
     "subscription-hash": "Foreign-key joins with a serde that is not built in",
     "join-edge": "Stream-stream joins without a grace period",

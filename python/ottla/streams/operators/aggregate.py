@@ -11,7 +11,22 @@ from ottla.streams.operators.node import Run, StoredTable
 from ottla.streams.records import Change, Headers
 
 
-class StreamAggregate(StoredTable):
+class _Aggregate(StoredTable):
+    """The base of aggregations without windows."""
+
+    __slots__ = ("_reads_old",)
+
+    def open(self, context: TaskContext) -> None:
+        super().open(context)
+        self._reads_old = self.sends_old and not self._cached and "old-aggregate" not in context.config._kafka_exact
+
+    def _stored(self, key: Any) -> Any:
+        """The old value to forward. A function may have changed its argument, which may be an initial value."""
+        found = self.store.get(key)
+        return None if found is None else found.value
+
+
+class StreamAggregate(_Aggregate):
     """Updates the aggregate of each record's key."""
 
     __slots__ = ("_aggregator", "_in_cache", "_initializer")
@@ -48,10 +63,11 @@ class StreamAggregate(StoredTable):
             old, new_timestamp = found.value, found.timestamp
             if timestamp > new_timestamp:  # noqa: PLR1730  # calling max() is several times slower
                 new_timestamp = timestamp
-        self._update(key, self._aggregator(key, value, old), old, new_timestamp, timestamp, headers)
+        new = self._aggregator(key, value, old)
+        self._update(key, new, self._stored(key) if self._reads_old else old, new_timestamp, timestamp, headers)
 
 
-class StreamReduce(StoredTable):
+class StreamReduce(_Aggregate):
     """An aggregation whose initial value is the first value of the key."""
 
     __slots__ = ("_reducer",)
@@ -69,10 +85,11 @@ class StreamReduce(StoredTable):
             self._update(key, value, None, timestamp, timestamp, headers)
         else:
             new = self._reducer(found.value, value)
-            self._update(key, new, found.value, max(timestamp, found.timestamp), timestamp, headers)
+            old = self._stored(key) if self._reads_old else found.value
+            self._update(key, new, old, max(timestamp, found.timestamp), timestamp, headers)
 
 
-class TableAggregate(StoredTable):
+class TableAggregate(_Aggregate):
     """For each change of a grouped table, subtracts the old value from the aggregate and adds the new one."""
 
     __slots__ = ("_adder", "_initializer", "_subtractor")
@@ -102,4 +119,4 @@ class TableAggregate(StoredTable):
             new = self._adder(key, value.new, self._initializer() if new is None else new)
             if found is not None:
                 new_timestamp = max(timestamp, found.timestamp)
-        self._update(key, new, old, new_timestamp, timestamp, headers)
+        self._update(key, new, self._stored(key) if self._reads_old else old, new_timestamp, timestamp, headers)

@@ -132,6 +132,7 @@ class CountAggregate(TableNode):
         if number % advance == 0:
             windows[number] = ValueAndTimestamp(None, timestamp)
         results = []
+        olds = self._store.get(key) if self.sends_old and not self._on_close else None  # the aggregator may mutate
         for start, before in list(windows.items()):
             new = self._aggregator(key, value, self._initializer() if before.value is None else before.value)
             latest = max(timestamp, before.timestamp)
@@ -141,7 +142,7 @@ class CountAggregate(TableNode):
             else:
                 windows[start] = ValueAndTimestamp(new, latest)
             if is_full or not self._on_close:
-                old = before.value if self.sends_old and not self._on_close else None
+                old = olds.open[start].value if olds is not None and start in olds.open else None
                 results.append((Windowed(key, Window(start, start + size)), Change(new, old), latest))
         self._store.put(key, CountedWindows(number + 1, windows))
         for windowed, change, latest in results:

@@ -123,42 +123,45 @@ class SessionAggregate(TableNode):
     def _merge(self, key: Any, data: bytes, value: Any, timestamp: int, headers: Headers) -> int | None:
         """Process a record with the serialized key `data`. Returns its session's start, if the record is its last."""
         self._open.pop(data, None)
-        if timestamp > self.stream_time:  # noqa: PLR1730  # calling max() is several times slower
-            self.stream_time = timestamp
-        store, close_time = self.store, self.stream_time - self._close_ms
-        if self._on_close and not self._exact:
-            self._emit_closed(close_time, headers)
-        merged, content = [], None
+        store, read = self.store, self.store.value_serde.deserialize
+        stream_time = timestamp if timestamp > self.stream_time else self.stream_time  # max() is slower
+        close_time, earliest_end = stream_time - self._close_ms, timestamp - self._gap
+        if not self._sees_expired and earliest_end <= (expired := stream_time - store.retention_ms):
+            earliest_end = expired + 1  # the cache may still hold an expired session
+        merged = store.find_serialized(data, earliest_end, timestamp + self._gap)
         start = end = timestamp
         aggregate = self._initializer()
-        earliest_end = timestamp - self._gap
-        if not self._sees_expired and earliest_end <= (expired := self.stream_time - store.retention_ms):
-            earliest_end = expired + 1  # the cache may still hold an expired session
-        for last, first, stored in store.find_serialized(data, earliest_end, timestamp + self._gap):
-            merged.append((first, last, found := store.value_serde.deserialize(stored)))
-            aggregate = self._merger(key, aggregate, found)
+        for last, first, stored in merged:
+            aggregate = self._merger(key, aggregate, read(stored))
             start, end = first if first < start else start, last if last > end else end
+        new = None if end < close_time else self._aggregator(key, value, aggregate)
+        content = None if new is None else store.value_serde.serialize(new)
+        # Nothing has changed so far, so a record for which a function raises has no effect.
+        self.stream_time = stream_time
+        if self._on_close and not self._exact:
+            self._emit_closed(close_time, headers)
         if end < close_time:
             self.context.drop(self.name, "expired window")
         else:
-            forwards = not (self._cached or self._on_close)
-            if start != end or start != timestamp:
-                for first, last, found in merged:
+            forwards, old = not (self._cached or self._on_close), None
+            if start != end:
+                for last, first, stored in merged:
                     store.put_serialized(data, first, last, None, timestamp, headers)
                     if forwards:
-                        self._forward(key, Window(first, last), None, found)
-            new = self._aggregator(key, value, aggregate)
-            content = None if new is None else store.value_serde.serialize(new)
+                        self._forward(key, Window(first, last), None, stored)
+            elif merged and "old-aggregate" not in self.context.config._kafka_exact:
+                old = merged[0][2]
             store.put_serialized(data, start, end, content, timestamp, headers)
             if forwards:
-                self._forward(key, Window(start, end), new, None)
+                self._forward(key, Window(start, end), new, old)
         if self._on_close and self._exact:
             self._emit_closed(close_time, headers)
         return start if content is not None and end == timestamp else None
 
-    def _forward(self, key: Any, window: Window, new: Any, old: Any) -> None:
+    def _forward(self, key: Any, window: Window, new: Any, stored: bytes | None) -> None:
+        old = self.store.value_serde.deserialize(stored) if self.sends_old and stored is not None else None
         # Kafka creates a new record here, without the input's headers.
-        self.forward(Windowed(key, window), Change(new, old if self.sends_old else None), window.end, ())
+        self.forward(Windowed(key, window), Change(new, old), window.end, ())
 
     def _emit_closed(self, close_time: int, headers: Headers) -> None:
         clock = self._clock

@@ -5,13 +5,16 @@ Source: Kafka's KStreamWindowAggregate and KStreamSlidingWindowAggregate.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
-from typing import Any
+from collections.abc import Callable, Iterator, Mapping
+from typing import Any, TypeAlias
 
 from ottla.streams.core.context import TaskContext
 from ottla.streams.operators.node import Run, TableNode, View, WindowView
 from ottla.streams.records import NO_TIMESTAMP, Change, Headers, ValueAndTimestamp
 from ottla.streams.windows import SlidingWindows, TimeWindows, UnlimitedWindows, Window, Windowed
+
+_Result: TypeAlias = tuple[Window, Any, Any, bytes | None, int]
+"""An update that is not stored yet: the window, the new and the old aggregate, its bytes, and the timestamp."""
 
 
 class EmitClock:
@@ -37,6 +40,9 @@ class _WindowAggregate(TableNode):
 
     With `on_close`, each window emits one result when it closes. Kafka scans for closed windows after it has stored a
     record, by which time they may have expired. Ottla scans first.
+
+    All windows of a record are computed and serialized before anything changes, so a record for which a function
+    raises has no effect, not even on the stream time.
     """
 
     __slots__ = (
@@ -47,6 +53,7 @@ class _WindowAggregate(TableNode):
         "_initializer",
         "_keeps_headers",
         "_on_close",
+        "_reads_old",
         "store",
         "stream_time",
     )
@@ -79,6 +86,8 @@ class _WindowAggregate(TableNode):
         self.store = context.store(self.store_name, self.name)
         self._keeps_headers = self.store.keeps_headers and "store-headers" not in context.config._kafka_exact
         self._cached = not self._on_close and self.store.on_flush(self._flushed, send_old=self.sends_old)
+        sends_old = self.sends_old and not self._cached and not self._on_close
+        self._reads_old = sends_old and "old-aggregate" not in context.config._kafka_exact
 
     def times(self) -> dict[str, int]:
         return super().times() | {"closed": self._clock.closed_until}
@@ -87,13 +96,45 @@ class _WindowAggregate(TableNode):
         super().restore_times(times)
         self._clock.closed_until = max(self._clock.closed_until, times.get("closed", NO_TIMESTAMP))
 
-    def _update(
-        self, key: Any, window: Window, new: Any, old: Any, new_timestamp: int, timestamp: int, headers: Headers
-    ) -> None:
-        kept = headers if self._keeps_headers else ()
-        self.store.update(key, window.start, new, new_timestamp, kept, timestamp, headers)
-        if not self._cached and not self._on_close:
-            self.forward(Windowed(key, window), Change(new, old if self.sends_old else None), new_timestamp, headers)
+    def _aggregate(
+        self,
+        key: Any,
+        value: Any,
+        timestamp: int,
+        headers: Headers,
+        window: Window,
+        found: ValueAndTimestamp[Any] | None,
+    ) -> _Result:
+        """Add a record to the aggregate `found`, which the aggregator may change in place."""
+        if found is None:
+            old = self._initializer()
+        else:
+            old = found.value
+            if found.timestamp > timestamp:  # noqa: PLR1730  # calling max() is several times slower
+                timestamp = found.timestamp
+        new = self._aggregator(key, value, old)
+        return window, new, old, self.store.encode(new, timestamp, headers if self._keeps_headers else ()), timestamp
+
+    def _apply(self, key: Any, results: list[_Result], timestamp: int, headers: Headers) -> None:
+        """Advance the stream time, then store and forward the results of a record."""
+        store, data = self.store, self.store.key_serde.serialize(key)
+        if timestamp > self.stream_time:  # noqa: PLR1730  # calling max() is several times slower
+            self.stream_time = timestamp
+        if self._on_close and not self._exact:
+            self._emit_closed(headers)
+        forwards = not self._cached and not self._on_close
+        for window, new, old, content, new_timestamp in results:
+            if self._reads_old:
+                found = store.fetch_one(key, window.start)
+                old = None if found is None else found.value
+            store.put_serialized(data, window.start, content, timestamp, headers)
+            if forwards:
+                self.forward(
+                    Windowed(key, window), Change(new, old if self.sends_old else None), new_timestamp, headers
+                )
+
+    def _emit_closed(self, headers: Headers) -> None:
+        raise NotImplementedError
 
     def _emit(self, first: int, last: int, close_time: int, headers: Headers) -> None:
         """Forward the windows that start from `first` to `last`, which have all closed."""
@@ -125,32 +166,31 @@ class WindowAggregate(_WindowAggregate):
     def process(self, key: Any, value: Any, timestamp: int, headers: Headers) -> None:
         if (in_cache := self._in_cache) is None:
             self._process(key, value, timestamp, headers)
-        else:
+            return
+        before = self.stream_time
+        try:
             in_cache(((key, value, timestamp, headers),))
+        except Exception:
+            self.stream_time = before
+            raise
 
     def _process(self, key: Any, value: Any, timestamp: int, headers: Headers) -> None:
         if key is None:
             self.context.drop(self.name, "null key")
             return
-        if timestamp > self.stream_time:  # noqa: PLR1730  # calling max() is several times slower
-            self.stream_time = timestamp
-        close_time = self.stream_time - self.grace_ms
-        if self._on_close and not self._exact:
-            self._emit_closed(close_time, headers)
+        close_time, results = self.stream_time - self.grace_ms, []  # a record cannot close its own windows
         for window in self._windows.windows_for(timestamp):
             if window.end <= close_time:
                 self.context.drop(self.name, "expired window")
-                continue
-            found = self.store.fetch_one(key, window.start)
-            if found is None:
-                old, new_timestamp = self._initializer(), timestamp
             else:
-                old, new_timestamp = found.value, max(timestamp, found.timestamp)
-            self._update(key, window, self._aggregator(key, value, old), old, new_timestamp, timestamp, headers)
+                found = self.store.fetch_one(key, window.start)
+                results.append(self._aggregate(key, value, timestamp, headers, window, found))
+        self._apply(key, results, timestamp, headers)
         if self._on_close and self._exact:
-            self._emit_closed(close_time, headers)
+            self._emit_closed(headers)
 
-    def _emit_closed(self, close_time: int, headers: Headers) -> None:
+    def _emit_closed(self, headers: Headers) -> None:
+        close_time = self.stream_time - self.grace_ms
         clock = self._clock
         if not clock.is_due(close_time, self.context.monotonic_ms):
             return
@@ -183,28 +223,34 @@ class SlidingAggregate(_WindowAggregate):
         if key is None or value is None:
             self.context.drop(self.name, "null key or value")
             return
-        self.stream_time = stream_time = max(self.stream_time, timestamp)
-        close_time = stream_time - self._grace
-        if self._on_close and not self._exact:
-            self._emit_closed(close_time, headers)
-        if timestamp + self._difference < close_time:
+        close_time, difference = max(self.stream_time, timestamp) - self._grace, self._difference
+        if timestamp + difference < close_time:
             self.context.drop(self.name, "expired window")
             return
-        if self._difference == 0 and "failures" in self.context.config._kafka_exact:
+        if difference == 0 and "failures" in self.context.config._kafka_exact:
             raise ValueError("the end of a window must be after its start")  # Kafka rejects zero-length windows
-        if timestamp < self._difference:
-            self._process_early(key, value, timestamp, headers, close_time)
-            return  # Kafka does not scan for closed windows here
-        self._process(key, value, timestamp, headers, close_time)
-        if self._on_close and self._exact:
-            self._emit_closed(close_time, headers)
+        is_early, results = timestamp < difference, []
+        for start, found in (self._early_windows if is_early else self._windows)(key, timestamp):
+            window = Window(start, start + difference)
+            if start > timestamp:  # the right window does not include the record
+                assert found is not None
+                content = self.store.encode(found.value, found.timestamp, headers if self._keeps_headers else ())
+                results.append((window, found.value, None, content, found.timestamp))
+            elif window.end < close_time:
+                self.context.drop(self.name, "expired window")
+            else:
+                results.append(self._aggregate(key, value, timestamp, headers, window, found))
+        self._apply(key, results, timestamp, headers)
+        if self._on_close and self._exact and not is_early:  # Kafka does not scan after an early record
+            self._emit_closed(headers)
 
-    def _process(self, key: Any, value: Any, timestamp: int, headers: Headers, close_time: int) -> None:
+    def _windows(self, key: Any, timestamp: int) -> Iterator[tuple[int, ValueAndTimestamp[Any] | None]]:
+        """The start of each window that a record changes or creates, and a separate copy of the aggregate before it."""
         difference = self._difference
         starts = set()
         left: ValueAndTimestamp[Any] | None = None
-        right: ValueAndTimestamp[Any] | None = None
-        has_left = has_right = False
+        right: int | None = None  # the start of the latest window that includes the record
+        has_left = has_right = has_later = False
         previous: int | None = None  # the timestamp of the last record before this one
         for start, found in self.store.fetch(key, max(0, timestamp - 2 * difference), timestamp + 1, reverse=True):
             starts.add(start)
@@ -213,11 +259,11 @@ class SlidingAggregate(_WindowAggregate):
                 has_right = True
             elif end > timestamp:
                 if right is None:
-                    right = found
-                self._add(key, value, timestamp, headers, close_time, start, found)
+                    right, has_later = start, found.timestamp > timestamp
+                yield start, found
             elif end == timestamp:
                 has_left = True
-                self._add(key, value, timestamp, headers, close_time, start, found)
+                yield start, found
                 if found.timestamp >= timestamp:
                     return  # an earlier record had this timestamp, so all windows exist
                 previous = found.timestamp
@@ -226,71 +272,43 @@ class SlidingAggregate(_WindowAggregate):
                 previous = found.timestamp
                 break
         if previous is not None and previous + 1 not in starts and previous + 1 + difference >= timestamp:
-            self._add(key, value, timestamp, headers, close_time, previous + 1, None)
+            yield previous + 1, None
         if not has_left:
             joins = left is not None and previous is not None and timestamp - difference <= previous
-            begin = ValueAndTimestamp(left.value, timestamp) if joins and left is not None else None
-            self._add(key, value, timestamp, headers, close_time, timestamp - difference, begin)
-        if not has_right and right is not None and right.timestamp > timestamp:
-            self._add_right(key, timestamp, headers, right)
+            yield timestamp - difference, ValueAndTimestamp(left.value, timestamp) if joins and left else None
+        if not has_right and has_later:
+            yield timestamp + 1, self.store.fetch_one(key, right)
 
-    def _process_early(self, key: Any, value: Any, timestamp: int, headers: Headers, close_time: int) -> None:
-        """Process a record whose left window would start before time 0.
+    def _early_windows(self, key: Any, timestamp: int) -> Iterator[tuple[int, ValueAndTimestamp[Any] | None]]:
+        """Like `_windows`, for a record whose left window would start before time 0.
 
         All such records share the window [0, difference].
         """
         starts = set()
         combined: ValueAndTimestamp[Any] | None = None
-        right: ValueAndTimestamp[Any] | None = None
-        has_right = False
+        right: int | None = None
+        has_right = has_later = False
         previous: int | None = None
         for start, found in self.store.fetch(key, 0, timestamp + 1):
             starts.add(start)
-            if start == 0:
+            if start > timestamp:
+                has_right = True
+                continue
+            right, has_later = start, found.timestamp > timestamp
+            if start > 0:
+                yield start, found
+            else:
                 combined = found
                 if found.timestamp < timestamp:
                     previous = found.timestamp
-            elif start <= timestamp:
-                right = found
-                self._add(key, value, timestamp, headers, close_time, start, found)
-            else:
-                has_right = True
-        if right is None and combined is not None and combined.timestamp > timestamp:
-            right = combined
-        if not has_right and right is not None and right.timestamp > timestamp:
-            self._add_right(key, timestamp, headers, right)
+        if not has_right and has_later:
+            yield timestamp + 1, self.store.fetch_one(key, right)
         if previous is not None and previous + 1 not in starts:
-            self._add(key, value, timestamp, headers, close_time, previous + 1, None)
-        self._add(key, value, timestamp, headers, close_time, 0, combined)
+            yield previous + 1, None
+        yield 0, combined
 
-    def _add(
-        self,
-        key: Any,
-        value: Any,
-        timestamp: int,
-        headers: Headers,
-        close_time: int,
-        start: int,
-        found: ValueAndTimestamp[Any] | None,
-    ) -> None:
-        """Add the record to the window that starts at `start`."""
-        end = start + self._difference
-        if end < close_time:
-            self.context.drop(self.name, "expired window")
-            return
-        if found is None:
-            old, new_timestamp = self._initializer(), timestamp
-        else:
-            old, new_timestamp = found.value, max(timestamp, found.timestamp)
-        self._update(key, Window(start, end), self._aggregator(key, value, old), old, new_timestamp, timestamp, headers)
-
-    def _add_right(self, key: Any, timestamp: int, headers: Headers, right: ValueAndTimestamp[Any]) -> None:
-        """Create the record's right window from the aggregate of a window that overlaps it."""
-        window = Window(timestamp + 1, timestamp + 1 + self._difference)
-        self._update(key, window, right.value, None, right.timestamp, timestamp, headers)
-
-    def _emit_closed(self, close_time: int, headers: Headers) -> None:
-        clock = self._clock
+    def _emit_closed(self, headers: Headers) -> None:
+        clock, close_time = self._clock, self.stream_time - self._grace
         if clock.is_due(close_time, self.context.monotonic_ms) and (last := close_time - self._difference - 1) >= 0:
             first = 0 if clock.closed_until == NO_TIMESTAMP else max(0, clock.closed_until - self._difference)
             self._emit(first, last, close_time, headers)

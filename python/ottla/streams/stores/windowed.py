@@ -97,19 +97,21 @@ class WindowStore(_Windows[K, V]):
     ) -> None:
         """Like `put`, with the current record's timestamp and headers given. For internal use."""
         data = self.key_serde.serialize(key)
-        new = (
-            None
-            if value is None
-            else encode_timestamped(
-                self.value_serde, value, value_timestamp, value_headers if self.keeps_headers else None
-            )
-        )
+        self.put_serialized(data, start, self.encode(value, value_timestamp, value_headers), timestamp, headers)
+
+    def encode(self, value: V | None, timestamp: int, headers: Headers) -> bytes | None:
+        """Serialize a value for `put_serialized`. For internal use."""
+        if value is None:
+            return None
+        return encode_timestamped(self.value_serde, value, timestamp, headers if self.keeps_headers else None)
+
+    def put_serialized(self, key: bytes, start: int, value: bytes | None, timestamp: int, headers: Headers) -> None:
+        """Like `update`, with bytes. For internal use."""
         if self._cache is None:
-            self._write(data, start, new, timestamp)
+            self._write(key, start, value, timestamp)
         else:
-            self._cache.put(
-                (data, start), len(data) + self._window_bytes, new, timestamp, headers, self._context.source
-            )
+            size = len(key) + self._window_bytes
+            self._cache.put((key, start), size, value, timestamp, headers, self._context.source)
 
     def append(self, key: K, timestamp: int, content: bytes) -> None:
         """Add a serialized record to a join's store, which keeps duplicates and no headers. For internal use."""
