@@ -33,6 +33,7 @@ PUBLIC_MODULES = [
     "ottla.testing.cluster",
     "ottla.testing.faults",
     "ottla.testing.inspector",
+    "ottla.testing.sinks",
 ]
 
 

@@ -83,6 +83,7 @@ class Prometheus(HttpServer):
         home = install("prometheus" if version == 2 else "prometheus-3")
         program = "prometheus" if version == 2 else f"{home}/usr/bin/prometheus"
         options = ["--config.file=/dev/null", "--storage.tsdb.path=data", "--web.enable-remote-write-receiver"]
+        options += ["--web.enable-otlp-receiver"] if version > 2 else []
         port = free_port()
         super().__init__(directory, port, [program, *options, f"--web.listen-address=127.0.0.1:{port}"])
         self.settings = {"connector.class": "PrometheusSink", "url": f"{self.url}/api/v1/write"}
@@ -93,11 +94,11 @@ class Prometheus(HttpServer):
 
 
 class Collector(Server):
-    """The OpenTelemetry Collector's OTLP receiver."""
+    """The OpenTelemetry Collector's OTLP receiver. With the URL of a backend, it exports logs without a queue."""
 
-    def __init__(self, directory: Path) -> None:
-        port = free_port()
-        super().__init__(directory, port, [f"{install('collector')}/collector", f"127.0.0.1:{port}", "received"])
+    def __init__(self, directory: Path, *backend: str) -> None:
+        port, program = free_port(), f"{install('collector')}/collector"
+        super().__init__(directory, port, [program, f"127.0.0.1:{port}", "received", *backend])
         self.settings = {"connector.class": "OpenTelemetrySink", "url": f"http://127.0.0.1:{port}"}
 
     def scopes(self, signal: str) -> list[Any]:

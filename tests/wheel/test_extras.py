@@ -48,7 +48,7 @@ EXTRAS = {
     "cassandra": connector("CassandraSource", "cassandra"),
     "connect": Extra(
         "connect.runtime connect.convert connect.schema_converters connect.connectors.monitoring.otlp "
-        "connect.auto_converter _schemas.protobuf _schemas.protobuf_imports _schemas.protobuf_types",
+        "connect.auto_converter _schemas.protobuf _schemas.protobuf_imports _schemas.protobuf_types testing.sinks",
         "ottla connect run lines.yaml --port 0 -b {servers}",
         "/connector-plugins",
     ),

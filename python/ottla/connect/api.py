@@ -34,14 +34,14 @@ invalid setting, and `DataError` an invalid record.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Hashable, Iterable, Mapping, Sequence
-from contextlib import AsyncExitStack
+from collections.abc import Awaitable, Callable, Hashable, Mapping, Sequence
 from copy import copy
 from dataclasses import dataclass, field
-from typing import Any, ClassVar, Generic, Literal, Protocol, Self, TypeVar
+from typing import Any, ClassVar, Generic, Literal, Self, TypeVar
 
 from ottla._common.position import Position
 from ottla._common.topic_partition import TopicPartition
+from ottla.connect.contexts import SinkContext, SourceContext, TaskContext
 from ottla.connect.copies import copy_sink, copy_source
 from ottla.connect.schema import (
     BOOLEAN,
@@ -224,121 +224,6 @@ class SinkRecord(ConnectRecord):
 
 
 _COPIES: Mapping[type, Callable[[Any], Any]] = {SourceRecord: copy_source, SinkRecord: copy_sink}
-
-
-class TaskContext(Protocol):
-    """The interface from a task to its worker."""
-
-    @property
-    def connector(self) -> str:
-        """The name of the connector."""
-
-    @property
-    def task(self) -> int:
-        """The zero-based task ID."""
-
-    def report_progress(self, done: int, total: int | None = None, *, what: str = "records") -> None:
-        """Report the progress of a snapshot, which users see as a progress bar with the rate and the remaining time.
-
-        Args:
-            done: The number of items processed so far.
-            total: The total number of items, or `None` if it is unknown.
-            what: The plural name of the items.
-        """
-
-
-class SourceContext(TaskContext, Protocol):
-    """The context of a source task, like Kafka's `SourceTaskContext`."""
-
-    @property
-    def client_settings(self) -> Mapping[str, str] | None:
-        """The task's producer settings, by their Kafka names. `None` in a preview, which must not write."""
-
-    @property
-    def resources(self) -> AsyncExitStack:
-        """An exit stack for an `async def start`. Clients entered on it stay open until after `stop`."""
-
-    def offset(self, partition: Json) -> Json:
-        """Return the offset at which to resume a source partition.
-
-        Args:
-            partition: The source partition.
-
-        Returns:
-            The offset of the last record that `poll` returned or, at startup, the committed offset. An empty mapping if
-            there is neither.
-        """
-
-    def offsets(self) -> Sequence[tuple[Json, Json]]:
-        """Return a `(source partition, offset)` pair for each known source partition of this connector."""
-
-    def begin_at(self, partition: Json, offset: Json) -> None:
-        """Commit an initial offset before the first record is written.
-
-        Call this from `start` when no offset is committed and the task chooses its starting position, such as the
-        current end of a log. Otherwise a crash before the first commit would restart the task at a later position and
-        lose the changes in between.
-
-        Args:
-            partition: The source partition.
-            offset: The starting position.
-        """
-
-    def advance(self, partition: Json, offset: Json) -> None:
-        """Advance a source offset from a `poll` that returns no records.
-
-        The offset is committed after the records of earlier polls have been acknowledged.
-
-        Args:
-            partition: The source partition.
-            offset: The new position.
-        """
-
-    @property
-    def is_preview(self) -> bool:
-        """Whether the records are only displayed. If so, the task must leave no state in the source system."""
-
-
-class SinkContext(TaskContext, Protocol):
-    """The context of a sink task, like Kafka's `SinkTaskContext`."""
-
-    @property
-    def assignment(self) -> frozenset[TopicPartition]:
-        """The partitions assigned to this task."""
-
-    @property
-    def topic_ids(self) -> Mapping[str, str]:
-        """The id of each consumed topic, by name (KIP-516).
-
-        When a topic is recreated, its partitions are closed and opened again.
-        """
-
-    def position_after(self, record: SinkRecord) -> Position:
-        """Return the position to store with a record's data, for `SinkTask.open`."""
-
-    def report(self, record: SinkRecord, error: Exception) -> None:
-        """Report a record that the target system rejects (KIP-610).
-
-        After the current call returns, the record goes to the dead letter queue or fails the task, according to
-        `errors.tolerance`.
-
-        Args:
-            record: The record as `put` received it.
-            error: The reason for the rejection.
-        """
-
-    def defer(self, unwritten: Iterable[SinkRecord]) -> bool:
-        """Offer the unwritten records of a slow `put` back, so that the runtime can commit, poll and stop in between.
-
-        Returns:
-            True if the call has taken a second. It must then return, and the next `put` receives these records.
-        """
-
-    def seek(self, offsets: Mapping[TopicPartition, int]) -> None:
-        """Resume consuming from these offsets after the current call returns."""
-
-    def request_commit(self) -> None:
-        """Request an offset commit after the current call, so that a crash redelivers fewer records."""
 
 
 class SourceTask(Generic[C]):
@@ -530,6 +415,25 @@ class SinkTask(Generic[C]):
         return None
 
 
+@dataclass(frozen=True, slots=True)
+class Guarantee:
+    """What a sink's target holds after crashes, takeovers and timeouts. `ottla.testing.sinks` tests it.
+
+    Attributes:
+        delivery: `exactly once`: each record is in the target once. `last record wins`: each key ends with its last
+            record. `at least once`: each crash, takeover or timed-out attempt repeats at most one batch.
+        when: The settings for which this holds, in Markdown. Empty means the defaults.
+        cannot_prevent: What may still go wrong, in Markdown.
+        is_fenced: Whether the target rejects a late write. If not, a request that was already on its way when its task
+            froze or timed out may undo later records under `last record wins`.
+    """
+
+    delivery: Literal["exactly once", "last record wins", "at least once"]
+    when: str = ""
+    cannot_prevent: str = ""
+    is_fenced: bool = True
+
+
 class Connector(Generic[C]):
     """A connector, which declares a configuration and divides the work among tasks, like Kafka's `Connector`.
 
@@ -550,6 +454,8 @@ class Connector(Generic[C]):
     """The default converter for keys, values and headers. Empty means the worker's converters."""
     exactly_once: ClassVar[bool] = False
     """Whether a source can resume from its offsets alone, which exactly-once delivery requires (KIP-618)."""
+    guarantees: ClassVar[tuple[Guarantee, ...]] = ()
+    """A sink's guarantee with the default settings, followed by those with other settings."""
     producer_defaults: ClassVar[Mapping[str, str]] = {}
     """Defaults for a source's producer. The worker's `producer.*` and `producer.override.*` take precedence."""
 
@@ -593,8 +499,8 @@ class Connector(Generic[C]):
 
 __all__ = [
     "BOOLEAN", "BYTES", "DATE", "DECIMAL", "FLOAT32", "FLOAT64", "INT8", "INT16", "INT32", "INT64", "STRING", "TIME",
-    "TIMESTAMP", "ConfigError", "ConnectError", "ConnectRecord", "Connector", "DataError", "Field", "Header",
-    "Position", "RetriableError", "Schema", "SchemaType", "Secret", "Setting", "SinkContext", "SinkRecord",
+    "TIMESTAMP", "ConfigError", "ConnectError", "ConnectRecord", "Connector", "DataError", "Field", "Guarantee",
+    "Header", "Position", "RetriableError", "Schema", "SchemaType", "Secret", "Setting", "SinkContext", "SinkRecord",
     "SinkTask", "SourceContext", "SourceRecord", "SourceTask", "SourceValues", "TaskContext", "TopicPartition", "array",
     "map_of", "optional", "struct",
 ]  # fmt: skip

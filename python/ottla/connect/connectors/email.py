@@ -24,6 +24,7 @@ from ottla.connect.api import (
     ConnectError,
     Connector,
     DataError,
+    Guarantee,
     RetriableError,
     Secret,
     Setting,
@@ -255,6 +256,7 @@ class EmailSink(Connector[EmailConfig]):
 
     config_type = EmailConfig
     task_type = EmailTask
+    guarantees = (Guarantee("at least once", cannot_prevent="a repeated e-mail; it has the same `Message-ID`"),)
 
     def task_configs(self, tasks_max: int) -> Sequence[Mapping[str, str]]:
         return [{}]  # a single task, because the rate limit applies to the whole connector

@@ -23,6 +23,7 @@ from ottla.connect.api import (
     ConnectError,
     Connector,
     DataError,
+    Guarantee,
     RetriableError,
     Secret,
     Setting,
@@ -254,3 +255,4 @@ class HttpSink(Connector[HttpSinkConfig]):
 
     config_type = HttpSinkConfig
     task_type = HttpSinkTask
+    guarantees = (Guarantee("at least once", cannot_prevent="a repeated request; it has the same `Idempotency-Key`"),)

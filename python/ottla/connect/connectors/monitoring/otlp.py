@@ -8,7 +8,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Annotated, Any, Final
 
-from ottla.connect.api import ConnectError, Connector, DataError, Setting, SinkRecord
+from ottla.connect.api import ConnectError, Connector, DataError, Guarantee, Setting, SinkRecord
 from ottla.connect.connectors.http_sink import HttpConfig, HttpTask, check_url
 from ottla.connect.connectors.monitoring.samples import SampleConfig, labels_of, samples_of
 from ottla.connect.connectors.templates import field_of, time_ms_of
@@ -134,3 +134,7 @@ class OpenTelemetrySink(Connector[OpenTelemetryConfig]):
 
     config_type = OpenTelemetryConfig
     task_type = OpenTelemetryTask
+    guarantees = (
+        Guarantee("at least once", cannot_prevent="a repeated request; a log record names its offset"),
+        Guarantee("exactly once", when="`signal=metrics`, to Prometheus"),
+    )

@@ -11,7 +11,7 @@ from urllib.parse import urlencode, urljoin
 
 import cramjam
 
-from ottla.connect.api import ConnectError, Connector, DataError, RetriableError, Setting, SinkRecord
+from ottla.connect.api import ConnectError, Connector, DataError, Guarantee, RetriableError, Setting, SinkRecord
 from ottla.connect.connectors.http_sink import HttpConfig, HttpTask, Rejected, check_url
 from ottla.connect.connectors.monitoring.samples import SampleConfig, Series, samples_of, series_of, write_request
 from ottla.connect.connectors.templates import time_ms_of
@@ -117,6 +117,7 @@ class PrometheusSink(Connector[PrometheusConfig]):
 
     config_type = PrometheusConfig
     task_type = PrometheusTask
+    guarantees = (Guarantee("exactly once"),)
 
     def task_configs(self, tasks_max: int) -> Sequence[Mapping[str, str]]:
         return [{}]  # a single task, because all partitions must be merged by time

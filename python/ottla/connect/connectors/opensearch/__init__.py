@@ -12,6 +12,7 @@ from typing import Any, Final
 from ottla.connect.api import (
     Connector,
     DataError,
+    Guarantee,
     RetriableError,
     SchemaType,
     SinkRecord,
@@ -296,6 +297,19 @@ class OpenSearchSink(Connector[OpenSearchConfig]):
 
     config_type = OpenSearchConfig
     task_type = OpenSearchTask
+    guarantees = (
+        Guarantee(
+            "last record wins",
+            cannot_prevent="a request that arrives later than `index.gc_deletes` restores a deleted document",
+        ),
+        Guarantee(
+            "last record wins",
+            when="`write.method=upsert`",
+            cannot_prevent="a request that arrives late undoes newer updates",
+            is_fenced=False,
+        ),
+        Guarantee("exactly once", when="`key.ignore=true`"),
+    )
 
 
 class AivenSink(OpenSearchSink):
