@@ -1,4 +1,5 @@
-// The OTLP receiver of the OpenTelemetry Collector: collector ADDRESS FILE. It appends each request to FILE as JSON.
+// The OTLP receiver of the OpenTelemetry Collector: collector ADDRESS FILE [BACKEND]. It appends each request to FILE as
+// JSON. With the URL of a backend, it sends logs there instead, with the Collector's exporter and without a queue.
 package main
 
 import (
@@ -8,6 +9,8 @@ import (
 	"go.opentelemetry.io/collector/component/componenttest"
 	"go.opentelemetry.io/collector/confmap"
 	"go.opentelemetry.io/collector/consumer"
+	"go.opentelemetry.io/collector/exporter/exportertest"
+	"go.opentelemetry.io/collector/exporter/otlphttpexporter"
 	"go.opentelemetry.io/collector/pdata/plog"
 	"go.opentelemetry.io/collector/pdata/pmetric"
 	"go.opentelemetry.io/collector/receiver/otlpreceiver"
@@ -21,6 +24,17 @@ func must[T any](value T, err error) T {
 	return value
 }
 
+func exporterTo(backend string) consumer.Logs {
+	factory, background := otlphttpexporter.NewFactory(), context.Background()
+	config := factory.CreateDefaultConfig()
+	must(0, confmap.NewFromStringMap(map[string]any{
+		"endpoint": backend, "encoding": "json", "compression": "none",
+		"sending_queue::enabled": false, "retry_on_failure::enabled": false,
+	}).Unmarshal(config))
+	exporter := must(factory.CreateLogs(background, exportertest.NewNopSettings(factory.Type()), config))
+	return must(exporter, exporter.Start(background, componenttest.NewNopHost()))
+}
+
 func main() {
 	file := must(os.OpenFile(os.Args[2], os.O_APPEND|os.O_CREATE|os.O_WRONLY, 0o644))
 	write := func(line []byte, err error) error {
@@ -30,6 +44,9 @@ func main() {
 	logs := must(consumer.NewLogs(func(_ context.Context, logs plog.Logs) error {
 		return write((&plog.JSONMarshaler{}).MarshalLogs(logs))
 	}))
+	if len(os.Args) > 3 {
+		logs = exporterTo(os.Args[3])
+	}
 	metrics := must(consumer.NewMetrics(func(_ context.Context, metrics pmetric.Metrics) error {
 		return write((&pmetric.JSONMarshaler{}).MarshalMetrics(metrics))
 	}))
