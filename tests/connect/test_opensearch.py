@@ -9,7 +9,14 @@ import pytest
 
 from ottla.connect.api import INT64, ConnectError, DataError, SinkRecord, TopicPartition
 from ottla.connect.connectors.changes.types import named
-from ottla.connect.connectors.opensearch.bulk import action, document, document_id, outcome, without_fields
+from ottla.connect.connectors.opensearch.bulk import (
+    action,
+    document,
+    document_id,
+    indices_to_probe,
+    outcome,
+    without_fields,
+)
 from ottla.connect.connectors.opensearch.keyed import Earlier
 from ottla.connect.connectors.opensearch.versions import Versions
 from ottla.connect.plugins import find
@@ -78,6 +85,14 @@ def test_bulk_results_are_classified() -> None:
 def test_only_a_known_error_is_blamed_on_the_record(error: tuple[int, str, str]) -> None:
     with pytest.raises(ConnectError, match="accepts no documents"):
         outcome([action(record(), "index", "t", "k", {})], response(error))
+
+
+@pytest.mark.parametrize(("reason", "accepting"), [("Mapper for [d] conflicts with existing mapper", ""), ("new", "t")])
+def test_an_ambiguous_error_is_the_records_if_it_is_known_or_the_index_accepts(reason: str, accepting: str) -> None:
+    items = response((400, "illegal_argument_exception", reason))
+    items["items"][0]["index"]["_index"] = "t"
+    assert indices_to_probe(items) == set(accepting)
+    assert outcome([sent := action(record(), "index", "t", "k", {})], items, [*accepting]).rejected == [(sent, reason)]
 
 
 @pytest.mark.parametrize(

@@ -168,6 +168,36 @@ def test_a_documents_own_error_skips_only_that_record(server: OpenSearch) -> Non
     assert list(server.documents("own").values()) == [{"n": 1}] * 2
 
 
+@pytest.mark.parametrize("method", ["insert", "upsert"])
+def test_an_error_is_the_documents_if_the_index_accepts_others(server: OpenSearch, method: str) -> None:
+    fields = {"hint": {"type": "completion"}, "at": {"type": "geo_point"}, "runs": {"type": "nested"}}
+    fields |= {"sorted": {"type": "text", "fielddata": True}, "raw": {"type": "binary", "doc_values": True}}
+    index = {"mappings": {"properties": fields}, "settings": {"index.mapping.nested_objects.limit": 2}}
+    call(server, "PUT", f"/odd-{method}", index)
+    values = [
+        *({"dates": ["2026-01-01", "2026/01/02"]}, {"in": [{"day": "2026/01/02"}, {"day": "2026-01-01"}]}),
+        *({"both": ["2026-01-01", "text"]}, {"hint": "a\x1fb"}, {"at": "north"}, {"runs": [{}, {}, {}]}, {"raw": "!"}),
+        *({"a.b": 1, "a": 2}, {"a..b": 1}, {"_routing": {"a": 1}}, {"flags": [True, 1]}, {"n": 1}),
+    ]
+    records = [record(f"odd-{method}", n, str(n), value) for n, value in enumerate(values)]
+    assert sorted(write(server, *records, write_method=method)) == list(range(len(values) - 1))
+    assert write(server, records[0], write_method=method) == [0]
+
+
+def test_a_data_stream_that_has_rolled_over_gets_no_redelivered_record(server: OpenSearch) -> None:
+    if isinstance(server, Elasticsearch):
+        pytest.skip("Elasticsearch's data streams are in a module that Maven Central does not have")
+    template = {"index_patterns": ["rolled"], "data_stream": {}, "template": {"settings": {"refresh_interval": -1}}}
+    call(server, "PUT", "/_index_template/rolled", template)
+    records = [record("rolled", n, None, {"n": n}) for n in range(50)]
+    for count in (30, 30, 40, 50):
+        assert write(server, *records[:count], batch_size=7, key_ignore=True) == []
+        assert write(server, record("rolled", 99, "k", {"dates": ["2026-01-01", "2026/01/02"]})) == [99]
+        call(server, "POST", "/rolled/_rollover")
+    call(server, "POST", "/rolled/_refresh")
+    assert server.get("/rolled/_count")["count"] == 50
+
+
 def test_data_streams(server: OpenSearch) -> None:
     if isinstance(server, Elasticsearch):
         pytest.skip("Elasticsearch's data streams are in a module that Maven Central does not have")

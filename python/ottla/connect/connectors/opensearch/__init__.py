@@ -19,6 +19,7 @@ from ottla.connect.api import (
     SinkTask,
     TopicPartition,
 )
+from ottla.connect.connectors.opensearch.appends import Appends
 from ottla.connect.connectors.opensearch.bulk import (
     Action,
     Outcome,
@@ -54,7 +55,7 @@ class OpenSearchTask(SinkTask[OpenSearchConfig]):
         self._write_indices: dict[str, str] = {}
         self._warned: set[tuple[str, str]] = set()
         self._ids: dict[str, Ids] = {}
-        self._earlier = Earlier()
+        self._earlier, self._appends = Earlier(), Appends(self._cluster)
 
     async def stop(self) -> None:
         if hasattr(self, "_cluster"):
@@ -62,6 +63,7 @@ class OpenSearchTask(SinkTask[OpenSearchConfig]):
 
     async def open(self, partitions: Sequence[TopicPartition]) -> None:
         self._versions.on_opened(partitions)
+        self._appends.on_opened(partitions)
         self._data_streams |= await self._cluster.data_streams()
 
     def _is_keyed(self, topic: str, index: str) -> bool:
@@ -275,7 +277,7 @@ class OpenSearchTask(SinkTask[OpenSearchConfig]):
     async def _send_batch(self, batch: Sequence[Action], conflicts: Conflicts) -> None:
         stored: dict[int, int] = {}
         rejected: set[int] = set()
-        for result in await self._cluster.bulk(batch):
+        for result in await self._appends.bulk(batch):
             await self._warn_of_hazards(result, batch)
             stored |= {id(sent): version for sent, version in result.conflicts}
             for sent, reason in result.rejected:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import date, time
 from decimal import Decimal
@@ -30,8 +30,12 @@ _DOCUMENT_ERRORS: Final = (
 _DOCUMENT_REASONS: Final = re.compile(
     r"immense term|cannot be changed from type|of different type|can't merge a non object mapping|Limit of "
     r"|startOffset must be non-negative|failed to parse|data stream timestamp field|field name cannot|object field"
+    r"|conflicts with existing mapper"
 )
-"""The same for `illegal_argument_exception`, which has causes of every kind."""
+"""The same for `illegal_argument_exception`, which has causes of every kind. `PROBE` decides the other reasons."""
+_AMBIGUOUS: Final = ("illegal_argument_exception", "mapper_exception")
+PROBE: Final = {"_id": "ottla-probe", "if_seq_no": 1 << 62, "if_primary_term": 1 << 62}
+"""A write that always conflicts. The conflict is detected last, so it shows that the index would accept a document."""
 _STORED_VERSION: Final = re.compile(r".*version conflict, current version \[(\d+)\]", re.DOTALL)
 """It matches the last occurrence, because the reason begins with the document's id."""
 _FIELD_TYPES: Final = {
@@ -193,8 +197,36 @@ class Outcome:
     indices: dict[str, str] = field(default_factory=dict)
 
 
-def outcome(actions: Sequence[Action], response: Mapping[str, Any]) -> Outcome:
-    """Interpret a bulk response, which has one item per action.
+def _results(response: Mapping[str, Any]) -> Iterator[tuple[Any, Any]]:
+    """Yield the index and the error of each failed item."""
+    for item in response["items"] if response.get("errors") else ():
+        (result,) = item.values()
+        if isinstance(result.get("error"), dict):
+            yield result.get("_index"), result["error"]
+
+
+def indices_to_probe(response: Mapping[str, Any]) -> set[str]:
+    """Return the indices with an error that may be a document's or their own."""
+    ambiguous = (
+        (index, error, _reason(error)) for index, error in _results(response) if error.get("type") in _AMBIGUOUS
+    )
+    return {
+        index
+        for index, error, reason in ambiguous
+        if index and not _is_document_error(error, reason) and "op_type of create" not in reason
+    }
+
+
+def is_accepting(response: Mapping[str, Any]) -> bool:
+    """Interpret the response to `PROBE`. A data stream rejects its empty document when it has passed all else."""
+    return any(
+        error.get("type") == "version_conflict_engine_exception" or "timestamp field" in _reason(error)
+        for _, error in _results(response)
+    )
+
+
+def outcome(actions: Sequence[Action], response: Mapping[str, Any], accepting: Collection[str] = ()) -> Outcome:
+    """Interpret a bulk response, which has one item per action. `accepting` has the indices that passed `PROBE`.
 
     Raises:
         ConnectError: An error is neither transient nor known to be a document's own.
@@ -216,6 +248,8 @@ def outcome(actions: Sequence[Action], response: Mapping[str, Any]) -> Outcome:
             found.rejected.append((sent, reason))
         elif "op_type of create" in reason and sent.operation != "create":
             found.for_data_streams.append(sent)
+        elif kind in _AMBIGUOUS and result.get("_index") in accepting and "Failed to parse mapping" not in reason:
+            found.rejected.append((sent, reason))
         elif (
             ((status == 429 or status >= 500) and "blocked by: [TOO_MANY" not in reason)
             or (is_conflict and sent.operation == "update")  # a concurrent update changed the document

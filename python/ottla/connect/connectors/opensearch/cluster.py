@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from typing import Any
+from typing import Any, Final
 from urllib.parse import quote
 
 import anyio
@@ -15,8 +16,10 @@ from ottla._common.backoff import backoff
 from ottla._common.urls import redacted
 from ottla._http.client import async_client
 from ottla.connect.api import ConfigError, ConnectError, RetriableError
-from ottla.connect.connectors.opensearch.bulk import Action, Outcome, outcome
+from ottla.connect.connectors.opensearch.bulk import PROBE, Action, Outcome, indices_to_probe, is_accepting, outcome
 from ottla.connect.connectors.opensearch.config import OpenSearchConfig
+
+SEARCHED_IDS_MAX: Final = 2_000
 
 
 class Cluster:
@@ -78,10 +81,28 @@ class Cluster:
                     return [*outcomes, *await self.bulk(batch[:middle]), *await self.bulk(batch[middle:])]
                 reason = f"its {len(content)} bytes exceed http.max_content_length or the limit of a proxy"
                 return [*outcomes, Outcome(rejected=[(batch[0], reason)])]
-            outcomes.append(outcome(batch, response.json()))
+            items = response.json()
+            outcomes.append(outcome(batch, items, [at for at in indices_to_probe(items) if await self._accepts(at)]))
             if not (batch := outcomes[-1].again):
                 return outcomes
         raise RetriableError(f"The cluster is too busy: {len(batch)} documents were rejected {attempt + 1} times")
+
+    async def _accepts(self, index: str) -> bool:
+        content = json.dumps({"index": {"_index": index, **PROBE}}) + "\n{}\n"
+        headers = {"content-type": "application/x-ndjson"}
+        response = await self._request("POST", "/_bulk", 400, content=content, headers=headers)
+        return response.is_success and is_accepting(response.json())
+
+    async def appended(self, stream: str, ids: Sequence[str]) -> set[str]:
+        """Return the ids that any backing index of a data stream has, or none if the user may not search it."""
+        await self._request("POST", f"/{stream}/_refresh", 403, 404)
+        found: set[str] = set()
+        for at in range(0, len(ids), SEARCHED_IDS_MAX):
+            some = ids[at : at + SEARCHED_IDS_MAX]
+            query = {"query": {"ids": {"values": some}}, "_source": False, "size": 4 * len(some)}
+            response = await self._request("POST", f"/{stream}/_search", 400, 403, 404, json=query)
+            found.update(hit["_id"] for hit in (response.json()["hits"]["hits"] if response.is_success else ()))
+        return found
 
     async def data_streams(self) -> set[str]:
         """Return the names of the data streams, or none if the cluster cannot or may not list them."""
