@@ -70,6 +70,24 @@ def test_a_time_beyond_the_calendar_is_the_records_error(tmp_path: Path) -> None
     assert written(tmp_path, records, path="{time:yyyy}", timezone="Asia/Seoul", timestamp_field="at")[1] == [0]
 
 
+def test_a_second_connector_in_the_same_folder(tmp_path: Path) -> None:
+    def write(name: str, topic: str = "t", **settings: Any) -> set[str]:
+        task = LocalTask(LocalConfig(directory=str(tmp_path), path="{topic}", **settings), Context(name, 0))
+        task.start()
+        start = task.open([PARTITION]).get(PARTITION, api.Position(0)).offset
+        task.put([records_of([1] * 9)[start].derive(topic=topic)])
+        task.finish([PARTITION])
+        task.flush()
+        return {str(file.relative_to(tmp_path)).replace("0" * 9, "") for file in tmp_path.glob("[tu]/*")}
+
+    files = write("first")
+    with pytest.raises(api.ConfigError, match="the connector first writes t into t,"):
+        write("second")
+    assert write("routed", "u") == (files := files | {"u/t+0+0+0.jsonl"})
+    assert write("renamed", writer_name="first") == (files := files | {"t/t+0+1+1.jsonl"})
+    assert write("second", on_other_writer="continue") == files | {"t/t+0+0+0+second.jsonl"}
+
+
 class Interrupted:
     """A store that calls `interrupt` after one of its operations."""
 

@@ -21,6 +21,7 @@ from ottla.connect.plugin_versions import version_problem
 from ottla.connect.plugins import Plugin, UnknownPlugin
 from ottla.connect.secrets import masked, scrubbed, without_provided
 from ottla.connect.settings import keys_of, parsed_by, read_config, refusals, to_text
+from ottla.connect.subscription import Subscription
 from ottla.connect.tasks import client_path_errors, kind_of, resolved
 from ottla.connect.worker_config import WorkerConfig
 
@@ -310,7 +311,9 @@ class _Validation:
     def _check_with_connector(self) -> None:
         """Run the checks that need the whole configuration or the external system."""
         try:
-            self._connector(read_config(self._connector.config_type, self.config)).validate()
+            (connector := self._connector(read_config(self._connector.config_type, self.config))).validate()
+            if hasattr(connector, "validate_subscription"):
+                connector.validate_subscription(Subscription(self.config, self._worker))
         except InvalidConfig as invalid:
             for error in invalid.errors:
                 self.fail(error.name, error.message)

@@ -40,6 +40,8 @@ class Store(Protocol):
     def delete(self, path: str) -> None:
         """Delete a file if it exists."""
 
+    def close(self) -> None: ...
+
 
 class Fenced(ConnectError):
     """Another task has committed files for the partition."""

@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from functools import cache, cached_property
 from importlib.util import find_spec
+from itertools import takewhile
 from typing import Annotated, ClassVar, Final
 from zoneinfo import ZoneInfo
 
@@ -82,6 +83,13 @@ class FilesConfig:
         64 << 20
     )
     max_age_ms: Annotated[int, Setting("Age at which a file is finished.", minimum=1)] = 60_000
+    writer_name: Annotated[
+        str | None, Setting("The name under which offsets are stored with the files. Default: the connector's name.")
+    ] = None
+    on_other_writer: Annotated[
+        str,
+        Setting("The response if another connector writes the topic into the folder.", choices=("fail", "continue")),
+    ] = "fail"
     # The settings of Confluent's connectors.
     behavior_on_null_values: Annotated[str, NULL_VALUES] = "write"
     timestamp_extractor: Annotated[str | None, EXTRACTOR] = None
@@ -140,6 +148,11 @@ class FilesConfig:
             return "{topic}/" + found
         text = f"partitioner.class must end in one of {', '.join(known)}; FieldPartitioner needs partition.field.name"
         raise ConfigError("partitioner.class", text)
+
+    def folder_of(self, topic: str) -> str:
+        """Return the deepest directory that has all files of a topic, relative to the sink's root."""
+        parts = self.template.replace("{topic}", _escaped(topic)).split("/")
+        return "/".join(part for part in takewhile(lambda part: "{" not in part, parts) if part not in ("", "."))
 
     def _time_of(self, record: SinkRecord) -> datetime:
         if self.timestamp_extractor == "Wallclock":

@@ -15,10 +15,11 @@ import httpx
 
 from ottla._auth.tls import client_context
 from ottla._http.client import blocking_client
-from ottla.connect.api import ConnectError, Connector, RetriableError, Secret, Setting
+from ottla.connect.api import ConnectError, RetriableError, Secret, Setting
 from ottla.connect.connectors.certificates import TRUSTED
 from ottla.connect.connectors.files.config import EXTRACTOR, FORMAT, FilesConfig
 from ottla.connect.connectors.files.task import FilesTask
+from ottla.connect.connectors.files.writers import FilesConnector
 from ottla.connect.settings import other_security_keys
 
 _SCHEMES: Final = {"http": "http", "https": "https", "webhdfs": "http", "swebhdfs": "https"}
@@ -59,13 +60,13 @@ class ConfluentHdfsConfig(HdfsConfig):
 class WebHdfs:
     """A `Store` on WebHDFS that fails over to the next NameNode after an error."""
 
-    def __init__(self, config: HdfsConfig) -> None:
+    def __init__(self, config: HdfsConfig, timeout_s: int = 120) -> None:
         self._urls = deque(f"{_SCHEMES[url.scheme]}://{url.netloc}" for url in map(urlsplit, config.hdfs_url))
         self._root = posixpath.join("/", urlsplit(config.hdfs_url[0]).path, config.topics_dir.strip("/")).rstrip("/")
         token = config.hdfs_delegation_token
         self._login = {"delegation": token.reveal()} if token else {"user.name": config.hdfs_user or getpass.getuser()}
         # A directory holds up to a million files by default, and its listing takes about 300 bytes for each.
-        self._client = blocking_client(client_context(config.ssl_ca), timeout=120, max_response_bytes=512 << 20)
+        self._client = blocking_client(client_context(config.ssl_ca), timeout=timeout_s, max_response_bytes=512 << 20)
 
     def close(self) -> None:
         self._client.close()
@@ -144,19 +145,17 @@ def _transient_error(response: httpx.Response) -> str:
 
 class HdfsTask(FilesTask[HdfsConfig]):
     def make_store(self) -> WebHdfs:
-        self._hdfs = WebHdfs(self.config)
-        return self._hdfs
-
-    def stop(self) -> None:
-        if hasattr(self, "_hdfs"):
-            self._hdfs.close()
+        return WebHdfs(self.config)
 
 
-class HdfsSink(Connector[HdfsConfig]):
+class HdfsSink(FilesConnector[HdfsConfig]):
     """Writes records to Parquet, Avro or JSON files in HDFS, exactly once."""
 
     config_type = HdfsConfig
     task_type = HdfsTask
+
+    def open_store(self, timeout_s: int) -> WebHdfs:
+        return WebHdfs(self.config, timeout_s)
 
 
 class ConfluentHdfsSink(HdfsSink):

@@ -10,9 +10,10 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Annotated
 
-from ottla.connect.api import ConnectError, Connector, Setting
+from ottla.connect.api import ConnectError, Setting
 from ottla.connect.connectors.files.config import FilesConfig
 from ottla.connect.connectors.files.task import FilesTask
+from ottla.connect.connectors.files.writers import FilesConnector
 from ottla.connect.paths import allowed_path, local_path
 
 
@@ -45,22 +46,28 @@ class LocalStore:
         self._root = Path(os.path.realpath(root))
 
     @contextmanager
-    def _at(self, path: str) -> Iterator[Path]:
+    def _at(self, path: str, *, creates: bool = True) -> Iterator[Path]:
         if path.startswith("/") or ".." in path.split("/"):
             raise ConnectError(f"{path} is outside the directory {self._root}: check the setting `path`")
         try:
-            _make_directory(allowed_path(self._root / path).parent)
+            parent = allowed_path(self._root / path).parent
+            if creates:
+                _make_directory(parent)
             yield self._root / path
         except OSError as error:
             text = f"directory {self._root} cannot be written: {error.strerror}; check its space and its permissions"
             raise ConnectError(text) from error
 
+    def make_root(self) -> None:
+        with self._at(".ottla"):
+            pass
+
     def names(self, directory: str) -> list[str]:
-        with self._at(directory) as found:
+        with self._at(directory, creates=False) as found:
             return os.listdir(found) if found.exists() else []
 
     def read(self, path: str) -> bytes:
-        with self._at(path) as file:
+        with self._at(path, creates=False) as file:
             return file.read_bytes()
 
     def write(self, path: str, content: bytes) -> None:
@@ -87,14 +94,21 @@ class LocalStore:
         with self._at(path) as file:
             file.unlink(missing_ok=True)
 
+    def close(self) -> None:
+        pass
+
 
 class LocalTask(FilesTask[LocalConfig]):
     def make_store(self) -> LocalStore:
-        return LocalStore(Path(self.config.directory))
+        (store := LocalStore(Path(self.config.directory))).make_root()
+        return store
 
 
-class FilesSink(Connector[LocalConfig]):
+class FilesSink(FilesConnector[LocalConfig]):
     """Writes records to files in a directory, exactly once."""
 
     config_type = LocalConfig
     task_type = LocalTask
+
+    def open_store(self, timeout_s: int) -> LocalStore:
+        return LocalStore(Path(self.config.directory))

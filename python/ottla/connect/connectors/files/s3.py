@@ -10,9 +10,10 @@ from typing import Annotated, Final
 from ottla._objects.cloud import CloudStore
 from ottla._objects.probe import probe
 from ottla._objects.store import ConditionFailed, ObjectMissing, StoreError, StoreRejected
-from ottla.connect.api import ConnectError, Connector, RetriableError, Secret, Setting
+from ottla.connect.api import ConnectError, RetriableError, Secret, Setting
 from ottla.connect.connectors.files.config import EXTRACTOR, NULL_VALUES, FilesConfig
 from ottla.connect.connectors.files.task import FilesTask
+from ottla.connect.connectors.files.writers import FilesConnector
 from ottla.connect.connectors.http_sink import check_url
 from ottla.connect.settings import other_security_keys
 
@@ -68,8 +69,7 @@ def _explained(*ignored: type[StoreError]) -> Iterator[None]:
 class Bucket:
     """A `Store` on an S3 bucket."""
 
-    def __init__(self, config: S3Config) -> None:
-        """Connect, and test the conditional writes that keep two tasks from committing the same records."""
+    def __init__(self, config: S3Config, timeout_s: int = 120) -> None:
         options = {
             "region": config.s3_region,
             "endpoint": config.store_url,
@@ -77,7 +77,13 @@ class Bucket:
             "secret_access_key": config.aws_secret_access_key and config.aws_secret_access_key.reveal(),
         }
         url = f"s3://{config.s3_bucket_name}/{config.topics_dir.strip('/')}".rstrip("/")
-        self._store = CloudStore(url, timeout_s=120, options={name: value for name, value in options.items() if value})
+        self._store = CloudStore(url, timeout_s=timeout_s, options={name: at for name, at in options.items() if at})
+
+    def close(self) -> None:
+        pass
+
+    def probe(self) -> None:
+        """Test the conditional writes that keep two tasks from committing the same records."""
         with _explained():
             probe(self._store)
 
@@ -109,14 +115,18 @@ class Bucket:
 
 class S3Task(FilesTask[S3Config]):
     def make_store(self) -> Bucket:
-        return Bucket(self.config)
+        (bucket := Bucket(self.config)).probe()
+        return bucket
 
 
-class S3Sink(Connector[S3Config]):
+class S3Sink(FilesConnector[S3Config]):
     """Writes records to Parquet, Avro or JSON objects in S3, exactly once."""
 
     config_type = S3Config
     task_type = S3Task
+
+    def open_store(self, timeout_s: int) -> Bucket:
+        return Bucket(self.config, timeout_s)
 
 
 class ConfluentS3Sink(S3Sink):

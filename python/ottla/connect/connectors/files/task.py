@@ -13,6 +13,7 @@ from ottla.connect.api import ConnectError, DataError, Position, SinkRecord, Sin
 from ottla.connect.connectors.files.commits import Commits, Store, is_first_of_its_name
 from ottla.connect.connectors.files.config import FilesConfig
 from ottla.connect.connectors.files.formats import Encoder
+from ottla.connect.connectors.files.writers import Claim, first_claim
 
 C = TypeVar("C", bound=FilesConfig)
 
@@ -35,6 +36,11 @@ class _Sealed(NamedTuple):
     position: Position
 
 
+def _route(record: SinkRecord) -> tuple[str, str]:
+    """Return the topic before and after the transforms. In a replay, `original_topic` is the dead-letter topic."""
+    return getattr(record.consumed, "topic", None) or record.original_topic, record.topic
+
+
 class FilesTask(SinkTask[C]):
     """A sink task that resumes from the commits in the target, regardless of the consumer group's offsets.
 
@@ -54,14 +60,23 @@ class FilesTask(SinkTask[C]):
         self._sealed: deque[_Sealed] = deque()
         self._size_bytes = 0
         self._encoder = Encoder(self.config)
+        self._writer = self.config.writer_name or self.context.connector
+        self._claimed: set[tuple[str, str]] = set()
+        self._shared: set[tuple[str, str]] = set()
+        """The results of `_route` in whose folder another connector was first."""
+
+    def stop(self) -> None:
+        if hasattr(self, "_store"):
+            self._store.close()
 
     def _directory(self, partition: TopicPartition) -> str:
-        return f".ottla/{quote(self.context.connector, safe='')}+{partition.topic}+{partition.partition}"
+        return f".ottla/{quote(self._writer, safe='')}+{partition.topic}+{partition.partition}"
 
     def open(self, partitions: Sequence[TopicPartition]) -> Mapping[TopicPartition, Position]:
         ids = self.context.topic_ids
         topics = {partition.topic for partition in partitions}
         is_first = {t: t not in ids or is_first_of_its_name(self._store, t, ids[t]) for t in topics}
+        self._claimed.clear()  # a topic may have been recreated
         for p in partitions:
             self._commits[p] = Commits(self._store, self._directory(p), ids.get(p.topic), is_first=is_first[p.topic])
         found = {p: position for p in partitions if (position := self._commits[p].position) is not None}
@@ -72,7 +87,18 @@ class FilesTask(SinkTask[C]):
     def remedy(self, partition: TopicPartition, shared_offset: int) -> str:
         return f"to write it again from its start, move its files and {self._directory(partition)} away"
 
+    def _claim(self, topic: str, routed: str) -> None:
+        """Claim the folder for a topic, or raise `ConfigError` if another connector has."""
+        own = Claim(self._writer, topic, self.context.topic_ids.get(topic), self.config.folder_of(routed))
+        if (first := first_claim(self._store, own)) != own:
+            if self.config.on_other_writer == "fail":
+                raise first.rejection()
+            self._shared.add((topic, routed))
+        self._claimed.add((topic, routed))
+
     def put(self, records: Sequence[SinkRecord]) -> None:
+        for route in set(map(_route, records)) - self._claimed:
+            self._claim(*route)
         for record in records:
             self._take(record, record.origin)
         oldest = time.monotonic() - self.config.age_ms / 1000
@@ -124,6 +150,8 @@ class FilesTask(SinkTask[C]):
         for records, data in self._encoder.files(content, self.context.report):
             (topic, partition), first, last = records[0].origin, records[0].offset, records[-1].offset
             name = f"{topic}+{partition}+{first:010}+{last:010}{self._commits[records[0].origin].name_suffix}"
+            if _route(records[0]) in self._shared:  # the other connector's file may have this name
+                name += "+" + quote(self._writer, safe="")
             files[f"{directory}/{name}.{self.config.suffix}".lstrip("/")] = data
         return files
 
