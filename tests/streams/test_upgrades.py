@@ -108,6 +108,17 @@ def test_the_dead_letter_topic_is_never_an_input() -> None:
         Streams(counting("a.x"), settings)
 
 
+@pytest.mark.parametrize("guarantee", ["at_least_once", "exactly_once_v2"])
+def test_a_record_above_the_default_size_limit_becomes_a_dead_letter(lab: Lab, guarantee: str) -> None:
+    lines, dead, value = lab.topic("lines", 1), lab.topic("dead", 1), b"\xff" * 1_300_000
+    with Producer(lab.servers, compression_type="gzip") as producer:
+        producer.send(lines, value, key=b"a")
+    settings = {"errors.dead.letter.queue.topic.name": dead, "producer.max.request.size": 1 << 20}
+    config = lab.config(deserialization_exception_handler="log-and-continue", processing_guarantee=guarantee)
+    with Streams(windowed(lines), config | settings):
+        assert [letter.value for letter in lab.read(dead, bool)] == [value]
+
+
 def test_a_join_stores_each_stream_with_its_own_serdes() -> None:
     letters = Serde[frozenset[str]](lambda value: "".join(value).encode(), lambda data: frozenset(data.decode()))
     builder = StreamsBuilder()

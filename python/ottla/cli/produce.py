@@ -26,7 +26,7 @@ from ottla.cli.options import BOOTSTRAP_DEFAULT, AsJson, Bootstrap, key_values
 from ottla.cli.output import print_json, print_notice, run
 from ottla.cli.schema_options import RegistryConfig, RegistryUrl, open_registry, registry_url
 from ottla.client import Compression, Delivery, Producer
-from ottla.client.lowlevel import Network
+from ottla.client.lowlevel import LARGE_LETTER_BYTES, Network, admit_dead_letter, error_headers, letter_bytes
 from ottla.errors import ErrorCode, KafkaError
 
 app = typer.Typer(add_completion=False)
@@ -133,11 +133,11 @@ def produce(
                         raise UnusableLine(f"is not written to {topic}: {error}") from None
                     print_notice(f"line {copier.lines + 1} goes to {dead_letter_topic}: {error}")
                     about = {"topic": topic, "exception.message": str(error)}
-                    added = [
-                        (f"__connect.errors.{name}", text.encode(errors="replace")) for name, text in about.items()
-                    ]
+                    described = [*headers, *error_headers("__connect.errors.", about)]
+                    if (size_bytes := letter_bytes(own_key, value, described)) > LARGE_LETTER_BYTES:
+                        await admit_dead_letter(producer.network, dead_letter_topic, size_bytes)
                     copier.dead_letters += 1
-                    return await producer.send(dead_letter_topic, value, key=own_key, headers=[*headers, *added])
+                    return await producer.send(dead_letter_topic, value, key=own_key, headers=described)
                 return await producer.send(topic, value, key=own_key, partition=partition, headers=headers)
 
             reading = anyio.CancelScope()

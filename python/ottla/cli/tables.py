@@ -160,7 +160,6 @@ async def _sync(parts: Parts, texts: dict[str, str], servers: str, until_end: bo
 
     from ottla.cli.clients import find_topic, open_admin
     from ottla.cli.interruption import Interruption
-    from ottla.client import Producer
     from ottla.connect.connectors.iceberg.task import IcebergTask
     from ottla.connect.runtime.sink import Context
     from ottla.connect.runtime.tolerance import Tolerance
@@ -174,8 +173,7 @@ async def _sync(parts: Parts, texts: dict[str, str], servers: str, until_end: bo
     settings, interruption = worker.consumer_settings(texts, is_operator=True), Interruption()
     async with AsyncExitStack() as stack:
         if tolerance.topic:
-            await tolerance.make_topic(producer := worker.producer_settings(texts, is_operator=True))
-            tolerance.producer = await stack.enter_async_context(Producer(producer, linger_ms=0))
+            await stack.enter_async_context(tolerance.dead_letters(worker.producer_settings(texts, is_operator=True)))
         consumer = await stack.enter_async_context(open_consumer(settings))
         runner = TopicSinkRunner(
             task,

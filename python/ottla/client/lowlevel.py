@@ -13,6 +13,9 @@ Applications need only `ottla.client`. This module adds:
   a lookup in a schema registry. `record_batch` converts the result of `Consumer.poll_raw` to Arrow.
 - Topics: `create_service_topic` lowers the replication factor in a cluster that is too small for it.
   `ensure_service_topic` accepts one that exists. `ensure_state_topic` also has it compacted and backed up.
+- Dead letters: `write_dead_letter` writes one of any size, given a producer with `DEAD_LETTER_PRODUCER`.
+  `admit_dead_letter` makes room before a `letter_bytes` above `LARGE_LETTER_BYTES` is sent in another way. A new topic
+  gets `DEAD_LETTER_TOPIC`, and `error_headers` bounds the description of the error.
 - Threads: `submit` starts work on the client thread, where `Tasks` owns background tasks. `block` runs a client's
   coroutine in a thread without an event loop. `Event` can be set from any thread.
 - Settings: `ADMIN`, `CONSUMER` and `PRODUCER` are the `Table`s of the Kafka properties that each client accepts.
@@ -31,6 +34,8 @@ __all__ = [
     "Tasks", "block", "check_positions", "create_service_topic", "discard_cancelled_errors", "ensure_service_topic",
     "decode_subscription", "fetch", "known_timestamp", "list_offsets", "now_ms", "partition_for", "record_batch",
     "records_of", "ensure_state_topic", "submit", "default_security_settings", "wait_for_schema",
+    "DEAD_LETTER_PRODUCER", "DEAD_LETTER_TOPIC", "LARGE_LETTER_BYTES", "admit_dead_letter", "error_headers",
+    "letter_bytes", "write_dead_letter",
 ]  # fmt: skip
 
 if TYPE_CHECKING:
@@ -52,6 +57,15 @@ if TYPE_CHECKING:
     from ottla.client._network.positions import check_positions
     from ottla.client._network.signal import Event, block
     from ottla.client._network.thread import Tasks, submit
+    from ottla.client._producer.dead_letters import (
+        DEAD_LETTER_PRODUCER,
+        DEAD_LETTER_TOPIC,
+        LARGE_LETTER_BYTES,
+        admit_dead_letter,
+        error_headers,
+        letter_bytes,
+        write_dead_letter,
+    )
     from ottla.client._producer.partitioner import partition_for
     from ottla.client._producer.producer import discard_cancelled_errors
     from ottla.client._records import known_timestamp
@@ -75,6 +89,10 @@ else:
             "ottla.client._network.positions": "check_positions",
             "ottla.client._network.signal": "Event block",
             "ottla.client._network.thread": "Tasks submit",
+            "ottla.client._producer.dead_letters": (
+                "DEAD_LETTER_PRODUCER DEAD_LETTER_TOPIC LARGE_LETTER_BYTES admit_dead_letter error_headers "
+                "letter_bytes write_dead_letter"
+            ),
             "ottla.client._producer.partitioner": "partition_for",
             "ottla.client._producer.producer": "discard_cancelled_errors",
             "ottla.client._records": "known_timestamp",

@@ -35,6 +35,8 @@ from ottla._schemas.types import ANY, NODES_MAX, NULL, Type
 from ottla._schemas.values import EXPANDED_BYTES_MAX, TooFine, to_text, width_of
 from ottla.client._consumer.arrow import record_batch
 from ottla.client._consumer.decoding import DecodeError, OnDecodeError, dead_letter_headers
+from ottla.client._network.signal import block
+from ottla.client._producer.dead_letters import write_dead_letter
 
 log = logging.getLogger("ottla.client")
 
@@ -107,9 +109,10 @@ class BadRecords:
                 known = ("ssl_", "sasl_", "security_", "client_id", "request_timeout_ms")
                 settings = {name: value for name, value in self._client.items() if name.startswith(known)}
                 servers = self._client.get("servers") or default_servers()
+                settings |= {"compression_type": "gzip", "max_request_size": 2**31 - 1}
                 self._producer = self._exit.enter_context(Producer(servers, **settings))
             headers = dead_letter_headers(record, error)
-            self._producer.send_and_wait(self._topic, record.raw_value, key=record.raw_key, headers=headers)
+            block(write_dead_letter(self._producer._core, self._topic, record.raw_key, record.raw_value, headers))
         self.skipped.add(at)
         log.warning("%s (%s)", text, self._policy)
 

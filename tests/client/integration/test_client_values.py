@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
+import os
 import pickle
 import socket
 from collections.abc import Iterator
@@ -82,6 +83,16 @@ def test_a_bad_value_is_raised_in_its_place_until_the_application_seeks(broker: 
         assert (caught.value.record.value, consumer.positions()[at].offset) == (b"x", 1)
         consumer.seek(at, 2)
         assert [record.value for record in consumer.poll(60_000)] == [3]
+
+
+def test_a_bad_value_above_the_default_size_limit_becomes_a_dead_letter(broker: Inspector) -> None:
+    topic, dead = broker.create_topic(configs={"max.message.bytes": "2000000"}), broker.create_topic()
+    with Producer(broker.bootstrap_servers) as producer:
+        producer.send_many([value := os.urandom(1_300_000), b"1"], topic=topic)
+    with reading(broker, topic, value_deserializer=int, on_decode_error="dead_letter", dead_letter_topic=dead) as read:
+        read.subscribe(topic)
+        assert next(iter(read)).value == 1
+    broker.assert_records(dead, [value])
 
 
 @pytest.mark.parametrize("policy", ["skip", "dead_letter"])

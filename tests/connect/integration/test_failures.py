@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import threading
 import time
 from collections.abc import Iterator
@@ -105,6 +106,56 @@ def test_a_dead_letter_that_is_still_too_large_blocks_no_replay(
     assert worker.rest.ask("POST", "/connectors/narrow/replay")[2] == {"sent": 2, "failed": 1}
     assert [record.value for record in records_in(servers, "narrow")] == [b"1", b"2"]
     worker.rest.ask("DELETE", "/connectors/narrow")
+
+
+def test_a_rejected_record_of_any_size_becomes_a_dead_letter(
+    servers: str, worker: ConnectWorker, tmp_path: Path
+) -> None:
+    """The first is too large as it is, and the second exceeds the producer's limit until it is compressed."""
+    values = [b"x" + os.urandom(1_300_000), b"x" * 3_000_000]
+    with Admin(servers) as admin, Producer(servers, compression_type="gzip") as producer:
+        limits = {"large-1": {"max.message.bytes": "2000000"}, "own-limit": {"max.message.bytes": "9000"}, "plain": {}}
+        admin.topics.create([NewTopic(name=name, configs=configs) for name, configs in limits.items()])
+        for value in values:
+            producer.send_and_wait("large-1", value)
+    sink = {"connector_class": "FileStreamSink", "file": tmp_path / "out", "topics_regex": "large-.*"}
+    sink |= {"value_converter": "JsonConverter", "errors_tolerance": "all", "producer_override_max_request_size": 2**20}
+    for name in ("created", "plain", "own-limit"):
+        more = {"errors_deadletterqueue_topic_name": name, "errors_deadletterqueue_context_headers_enable": "true"}
+        put(worker, name, **sink, **more)
+    for name in ("created", "plain"):
+        worker.rest.until(f"/connectors/{name}/topics", lambda found: "large-1" in str(found))
+        wait_until(lambda: len(records_in(servers, name)) == 2)  # noqa: B023
+        assert [letter.value for letter in records_in(servers, name)] == values
+    assert worker.rest.ask("POST", "/connectors/created/replay")[2] == {"sent": 0, "failed": 2}
+    worker.rest.until("/connectors/own-limit/status", lambda found: "own-limit: raise its max.message" in str(found))
+    assert worker.rest.ask("GET", "/connectors/own-limit/offsets")[2] == {"offsets": []}
+    for name in ("created", "plain", "own-limit"):
+        worker.rest.ask("DELETE", f"/connectors/{name}")
+
+
+def test_a_file_sink_under_a_new_name_is_rejected(servers: str, worker: ConnectWorker, tmp_path: Path) -> None:
+    with Producer(servers) as producer:
+        producer.send("twice", b"1")
+    sink = {"connector_class": "FilesSink", "topics": "twice", "directory": tmp_path, "format": "txt", "max_age_ms": 1}
+    put(worker, "first", **sink)
+    wait_until(lambda: list(tmp_path.glob("*.txt")))
+    worker.rest.ask("DELETE", "/connectors/first")
+
+    def response(**more: str) -> Any:
+        config = texts(sink | {"name": "second"} | more)
+        return worker.rest.ask("POST", "/connectors", {"name": "second", "config": config, "initial_state": "STOPPED"})
+
+    for more in ({}, {"topics": "", "topics_regex": "tw.*"}, {"path": "{time:yyyy}", "format": "csv"}):
+        status, _, body = response(**more)
+        assert (status, "the connector first writes twice" in body["message"]) == (400, True)
+    for more in ({"topics": "other"}, {"path": "{topic}"}, {"writer_name": "first"}, {"on_other_writer": "continue"}):
+        assert response(**more)[0] == 201
+        worker.rest.ask("DELETE", "/connectors/second")
+    with Admin(servers) as admin:
+        admin.topics.delete("twice")
+    wait_until(lambda: response()[0] == 201)
+    worker.rest.ask("DELETE", "/connectors/second")
 
 
 def test_a_dead_letter_cannot_choose_another_target(servers: str, worker: ConnectWorker, tmp_path: Path) -> None:

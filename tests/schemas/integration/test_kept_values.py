@@ -14,6 +14,7 @@ import fastavro
 import httpx
 import pydantic
 import pytest
+import trio
 
 pytest.importorskip("duckdb")
 pytest.importorskip("pyiceberg")
@@ -27,8 +28,10 @@ from ottla._schemas.lookup import Schemas
 from ottla._schemas.types import Field, Type
 from ottla._schemas.values import to_json, width_of
 from ottla.client import DecodeError, serializers
+from ottla.client.sync import Producer
 from ottla.connect import api, schema_converters
 from ottla.connect.auto_converter import AutoConfig, AutoConverter
+from ottla.connect.connectors.file_stream import FileStreamSinkTask
 from ottla.connect.connectors.files.config import FilesConfig
 from ottla.connect.connectors.files.formats import Encoder
 from ottla.connect.connectors.iceberg.layout import Layout
@@ -37,6 +40,9 @@ from ottla.connect.connectors.sql_sink.config import UpsertConfig
 from ottla.connect.connectors.sql_sink.rows import write_of
 from ottla.connect.connectors.upserts import KeyFields
 from ottla.connect.pipeline import ServiceError
+from ottla.connect.runtime import replay
+from ottla.connect.runtime.parts import make_parts
+from ottla.connect.worker_config import Worker
 from ottla.streams import serdes
 from ottla.testing.embedded import EmbeddedBroker
 from tests.kit.commands import Ottla, ottla  # noqa: F401
@@ -463,6 +469,22 @@ def test_a_file_sink_counts_expanded_records(topic: Topic) -> None:
     with alone(topic.broker.bootstrap_servers, topic.directory, file):
         files = wait_until(lambda: len(found := sorted(directory.rglob("[!._]*.jsonl"))) == 3 and found)
     assert [json.loads(line)["n"] for each in files for line in each.read_text().splitlines()] == list(range(9))
+
+
+def test_a_replay_converts_expanded_records_in_parts(topic: Topic, monkeypatch: pytest.MonkeyPatch) -> None:
+    sizes, put = list[int](), FileStreamSinkTask.put
+    monkeypatch.setattr(FileStreamSinkTask, "put", lambda task, some: sizes.append(len(some)) or put(task, some))  # type: ignore[func-returns-value]
+    monkeypatch.setattr(replay, "EXPANDED_BYTES_MAX", 1500, raising=False)
+    schema_id = topic.register(record("R", e={"type": "enum", "name": "E", "symbols": ["s" * 1000]}))
+    with Producer(servers := topic.broker.bootstrap_servers) as producer:
+        for _ in range(5):
+            producer.send(topic.name, with_id(schema_id, b"\0"), headers=[("__connect.errors.topic", b"t")])
+    config = {"name": topic.name, "connector.class": "FileStreamSink", "topics": "t"}
+    config |= {"file": str(topic.directory / "out"), "errors.deadletterqueue.topic.name": topic.name}
+    config |= {"value.converter": "AutoConverter", "value.converter.schema.registry.url": topic.url}
+    parts, client = make_parts(config, Worker({}).converter_settings()), {"bootstrap.servers": servers}
+    assert trio.run(lambda: replay.replay(parts, client, client, on_failure=print)) == (5, 0, 0)
+    assert sizes == [2, 2, 1]
 
 
 def test_a_table_converts_expanded_records_in_parts(topic: Topic, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -13,6 +13,7 @@ from ottla._schemas.pending import DEFERS, RegistryUnavailable, SchemaPending
 from ottla.client._base import Client
 from ottla.client._deferred import wait_for_schema
 from ottla.client._network.thread import log
+from ottla.client._producer.dead_letters import DEAD_LETTER_PRODUCER, error_headers, write_dead_letter
 from ottla.errors import ErrorCode, InvalidRecordError
 
 if TYPE_CHECKING:
@@ -113,7 +114,8 @@ def dead_letter_producer(client: Client) -> Producer:
     """Create a producer with the brokers and credentials of `client`."""
     from ottla.client._producer.producer import Producer
 
-    producer = Producer([f"[{host}]:{port}" for host, port in client._servers], client_id=client._client_id)
+    servers = ",".join(f"[{host}]:{port}" for host, port in client._servers)
+    producer = Producer({"bootstrap.servers": servers, **DEAD_LETTER_PRODUCER}, client_id=client._client_id)
     producer._security = client._security
     return producer
 
@@ -123,9 +125,7 @@ async def send_dead_letter(producer: Producer, topic: str, record: ConsumerRecor
     if record.topic == topic:
         error.add_note(f"the record at offset {record.offset} is already in the dead-letter topic {topic}")
         raise error
-    await producer.send_and_wait(
-        topic, record.raw_value, key=record.raw_key, headers=dead_letter_headers(record, error)
-    )
+    await write_dead_letter(producer, topic, record.raw_key, record.raw_value, dead_letter_headers(record, error))
 
 
 def dead_letter_headers(record: ConsumerRecord[Any, Any], error: Exception) -> list[tuple[str, bytes | None]]:
@@ -138,6 +138,4 @@ def dead_letter_headers(record: ConsumerRecord[Any, Any], error: Exception) -> l
         "exception.message": str(error),
         "exception.stacktrace": "".join(traceback.format_exception(error)),
     }
-    # Truncate the headers: an error may quote the whole value, and the record must still fit the topic's size limit.
-    added = [(f"__connect.errors.{name}", text[:8_000].encode(errors="replace")) for name, text in about.items()]
-    return [*record.headers, *added]
+    return [*record.headers, *error_headers("__connect.errors.", about)]

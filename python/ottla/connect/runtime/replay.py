@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from collections import deque
 from collections.abc import Callable, Hashable, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import groupby
@@ -10,8 +11,9 @@ from typing import Any, Final, NamedTuple
 
 import trio
 
+from ottla._schemas.values import EXPANDED_BYTES_MAX
 from ottla.client import LATEST, Consumer, OffsetAndMetadata, Producer, TopicPartition
-from ottla.client.lowlevel import known_timestamp
+from ottla.client.lowlevel import known_timestamp, letter_bytes, write_dead_letter
 from ottla.connect.api import ConnectError, Header, SinkRecord, SourceRecord
 from ottla.connect.convert.json import JsonConfig, JsonConverter
 from ottla.connect.convert.json_values import read_json
@@ -23,7 +25,7 @@ from ottla.connect.runtime.clients import open_admin
 from ottla.connect.runtime.newer_records import Candidate, apply_newer_records
 from ottla.connect.runtime.parts import Parts
 from ottla.connect.runtime.source import RECORD_ERRORS, send_one
-from ottla.connect.runtime.tolerance import PREFIX, TOPIC_ID
+from ottla.connect.runtime.tolerance import PREFIX, TOPIC_ID, dead_letter_producer
 from ottla.errors import KafkaError
 
 RECORDS_MAX: Final = 500
@@ -140,7 +142,7 @@ async def replay(
     sent = failed = skipped = 0
     async with (
         deliver,
-        Producer(producer_settings, linger_ms=0) as producer,
+        dead_letter_producer(producer_settings) as producer,
         Consumer(settings, enable_auto_commit=False) as consumer,
     ):
         await consumer.assign(list(left))
@@ -151,14 +153,8 @@ async def replay(
             rejected += [(letter, ConnectError(no_origin)) for letter in own if not letter.has_origin]
             for letter, error in rejected:
                 # Append the rejected record to the dead-letter topic again, because this replay commits past it.
-                read = letter.read
-                await producer.send_and_wait(
-                    topic,
-                    read.value,
-                    key=read.key,
-                    headers=read.headers,
-                    timestamp_ms=known_timestamp(read.timestamp_ms),
-                )
+                read, timestamp_ms = letter.read, known_timestamp(letter.timestamp_ms)
+                await write_dead_letter(producer, topic, read.key, read.value, list(read.headers), timestamp_ms)
                 on_failure(letter, error)
             sent, failed = sent + len(own) - len(rejected) - replaced, failed + len(rejected)
             skipped += len(letters) - len(own) + replaced
@@ -177,7 +173,7 @@ async def _read(consumer: Consumer, ends: Mapping[TopicPartition, int], records_
             break
         records = await consumer.poll(1_000, max_records=RECORDS_MAX)
         letters += [original(r) for r in records if r.offset < ends[TopicPartition(r.topic, r.partition)]]
-        size += sum(len(r.value or b"") for r in records)
+        size += sum(letter_bytes(r.key, r.value, r.headers) for r in records)
     return letters
 
 
@@ -204,14 +200,19 @@ class _Sink:
         with trio.CancelScope(shield=True), trio.move_on_after(5):
             await self._calls(self._task.stop)
 
-    async def _restore(self, letters: Sequence[DeadLetter]) -> tuple[list[SinkRecord], Rejected, int]:
-        """Return the records to deliver, the rejected letters, and how many letters newer records have replaced."""
+    async def _restore(self, letters: deque[DeadLetter]) -> tuple[list[SinkRecord], Rejected, int]:
+        """Take letters until their records have expanded to the limit.
+
+        Returns:
+            The records to deliver, the rejected letters, and how many letters newer records have replaced.
+        """
         rejected: Rejected = []
         restored: list[Candidate] = []
         by_key: dict[Hashable, list[Candidate]] = {}
         topics = sink.Topics(self._parts.common, self._settings)
-        self._parts.converters.poll.begin()
-        for letter in letters:
+        (poll := self._parts.converters.poll).begin()
+        while letters and poll.expanded_bytes <= EXPANDED_BYTES_MAX:
+            letter = letters.popleft()
             if not topics.includes(letter.topic):  # the name may select a table or an index
                 problem = f"its origin is not among the connector's topics: if {letter.topic[:300]!r} was one, add it"
                 rejected.append((letter, ConnectError(problem)))
@@ -238,6 +239,13 @@ class _Sink:
 
     async def send(self, letters: Sequence[DeadLetter]) -> tuple[Rejected, int]:
         """Wait until each record is durable in the target. Return the rejected ones, and how many were replaced."""
+        left, rejected, replaced = deque(letters), Rejected(), 0
+        while left:
+            more, count = await self._send_some(left)
+            rejected, replaced = rejected + more, replaced + count
+        return rejected, replaced
+
+    async def _send_some(self, letters: deque[DeadLetter]) -> tuple[Rejected, int]:
         task, calls = self._task, self._calls
         queue = sorted({TopicPartition(letter.read.topic, letter.read.partition) for letter in letters})
         kept = await calls(task.open, queue)

@@ -95,8 +95,7 @@ async def run_task(start: Message, worker: WorkerLink, listen: Listen) -> None:
     tolerance = Tolerance(parts.common, connector=start["connector"], task=start["task"])
     async with AsyncExitStack() as stack:
         if tolerance.topic:
-            await tolerance.make_topic(start["producer"])
-            tolerance.producer = await stack.enter_async_context(Producer(start["producer"], linger_ms=0))
+            await stack.enter_async_context(tolerance.dead_letters(start["producer"]))
         run = _run_source if parts.kind == "source" else _run_sink
         if issubclass(parts.connector.task_type, topic_sink.TopicSinkTask):
             run = _run_topic_sink

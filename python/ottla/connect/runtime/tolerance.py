@@ -4,11 +4,20 @@ from __future__ import annotations
 
 import logging
 import traceback
-from collections.abc import Mapping, Sequence
+from collections.abc import AsyncIterator, Mapping, Sequence
+from contextlib import asynccontextmanager
+from dataclasses import replace
 from typing import Any, Final
 
 from ottla.client import NewTopic, Producer, ProducerRecord
-from ottla.client.lowlevel import ensure_service_topic, known_timestamp
+from ottla.client.lowlevel import (
+    DEAD_LETTER_PRODUCER,
+    DEAD_LETTER_TOPIC,
+    ensure_service_topic,
+    error_headers,
+    known_timestamp,
+    write_dead_letter,
+)
 from ottla.connect.api import ConfigError, ConnectError, DataError, RetriableError, SourceRecord
 from ottla.connect.pipeline import ServiceError, StageError
 from ottla.connect.runtime.clients import open_admin
@@ -41,6 +50,12 @@ def exception_class(error: Exception) -> str:
     return next(names, f"{type(error).__module__}.{type(error).__qualname__}")
 
 
+def dead_letter_producer(settings: Mapping[str, str]) -> Producer:
+    """Create a producer for `write_dead_letter`. The size limit for a connector's other records does not apply."""
+    codec = {name: text for name, text in settings.items() if name == "compression.type" and text != "none"}
+    return Producer({**settings, **DEAD_LETTER_PRODUCER, **codec})
+
+
 class ToleranceExceeded(ConnectError):
     """The failure of a record with `errors.tolerance=none`."""
 
@@ -57,13 +72,20 @@ class Tolerance:
         self._with_context: bool = config.get("errors.deadletterqueue.context.headers.enable", False)
         self._failures = 0
         self.producer: Producer | None = None
-        """Each dead letter is awaited, so it should not linger."""
 
-    async def make_topic(self, settings: Mapping[str, str]) -> None:
-        """Create the dead letter queue topic if it is missing, or raise `KafkaError`."""
+    @asynccontextmanager
+    async def dead_letters(self, settings: Mapping[str, str]) -> AsyncIterator[None]:
+        """Create the dead-letter topic if it is missing, and keep its producer open. This may raise `KafkaError`."""
+        topic = NewTopic(name=self.topic, partitions=1, replication_factor=self._replication_factor)
         async with open_admin(settings) as admin:
-            topic = NewTopic(name=self.topic, partitions=1, replication_factor=self._replication_factor)
-            await ensure_service_topic(admin, topic)
+            try:
+                await ensure_service_topic(admin, replace(topic, configs=DEAD_LETTER_TOPIC))
+            except KafkaError as error:  # a hosted cluster may cap the size of records
+                if error.code not in (ErrorCode.POLICY_VIOLATION, ErrorCode.INVALID_CONFIG):
+                    raise
+                await ensure_service_topic(admin, topic)
+        async with dead_letter_producer(settings) as self.producer:
+            yield
 
     async def on_error(self, error: StageError, record: Any, topic_id: str | None = None) -> None:
         """Handle a failed record.
@@ -94,9 +116,8 @@ class Tolerance:
             log.warning("%s: %d records %s, the last one %s: %s", self._connector, self._failures, fate, place, error)
         if self.topic and self.producer is not None:
             letter = self.letter(error, record, topic_id)
-            await self.producer.send_and_wait(
-                self.topic, letter.value, key=letter.key, headers=letter.headers, timestamp_ms=letter.timestamp_ms
-            )
+            headers = list(letter.headers)
+            await write_dead_letter(self.producer, self.topic, letter.key, letter.value, headers, letter.timestamp_ms)
 
     def letter(self, error: StageError, record: Any, topic_id: str | None = None) -> ProducerRecord:
         """Build a dead letter: the original record, with its origin and the error context appended to its headers."""
@@ -110,7 +131,7 @@ class Tolerance:
         headers += self._context(error, record)
         return ProducerRecord(value, key=key, headers=headers, timestamp_ms=known_timestamp(record.timestamp_ms))
 
-    def _context(self, error: StageError, record: Any) -> Sequence[tuple[str, bytes]]:
+    def _context(self, error: StageError, record: Any) -> Sequence[tuple[str, bytes | None]]:
         place = {"topic": record.topic, "partition": record.partition, "offset": getattr(record, "offset", None)}
         context = {
             **{name: found for name, found in place.items() if found is not None},
@@ -125,7 +146,7 @@ class Tolerance:
                 "exception.message": str(error.error),
                 "exception.stacktrace": "".join(traceback.format_exception(error.error)),
             }
-        return [(PREFIX + name, str(found).encode(errors="replace")) for name, found in context.items()]
+        return error_headers(PREFIX, context)
 
 
 def written(record: SourceRecord) -> tuple[bytes | None, bytes | None, list[tuple[str, bytes | None]]]:

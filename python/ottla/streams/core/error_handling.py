@@ -15,6 +15,8 @@ from ottla.streams.operators.node import Node
 from ottla.streams.records import SourceRecord
 
 _HEADER_PREFIX: Final = "__streams.errors."
+_HEADER_CHARACTERS_MAX: Final = 8_000
+"""An error may quote the whole record."""
 
 
 class HandledError(Exception):
@@ -57,7 +59,10 @@ def _dead_letter(context: TaskContext, topic: str, error: Exception) -> OutputRe
         "partition": str(source.partition),
         "offset": str(source.offset),
     }
-    headers = tuple((_HEADER_PREFIX + key, None if text is None else text.encode()) for key, text in details.items())
+    headers = tuple(
+        (_HEADER_PREFIX + key, None if text is None else text[:_HEADER_CHARACTERS_MAX].encode(errors="replace"))
+        for key, text in details.items()
+    )
     original = context.headers if "dead-letters" in context.config._kafka_exact else source.headers
     return OutputRecord(topic, None, source.key, source.value, context.timestamp, original + headers)
 

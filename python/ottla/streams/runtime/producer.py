@@ -7,7 +7,14 @@ from contextlib import AbstractContextManager, suppress
 from typing import Any
 
 from ottla.client import Deliveries, OffsetAndMetadata, Producer, TopicPartition
-from ottla.client.lowlevel import block, now_ms
+from ottla.client.lowlevel import (
+    DEAD_LETTER_PRODUCER,
+    LARGE_LETTER_BYTES,
+    admit_dead_letter,
+    block,
+    letter_bytes,
+    now_ms,
+)
 from ottla.errors import KafkaError
 from ottla.streams.core.collector import OutputRow
 from ottla.streams.runtime.bridge import Bridge
@@ -19,7 +26,9 @@ from ottla.streams.runtime.settings import RuntimeSettings
 class StreamsProducer:
     """Sends records and commits them with input offsets, under either guarantee. The methods raise KafkaError."""
 
-    def __init__(self, settings: RuntimeSettings, bridge: Bridge, name: str, transactional_id: str) -> None:
+    def __init__(
+        self, settings: RuntimeSettings, bridge: Bridge, name: str, transactional_id: str, dead_letter_topic: str | None
+    ) -> None:
         config: dict[str, object] = {
             "bootstrap.servers": settings.bootstrap_servers,
             "client.id": f"{name}-producer",
@@ -28,7 +37,11 @@ class StreamsProducer:
         }
         if settings.exactly_once:
             config |= {"transactional.id": transactional_id, "transaction.timeout.ms": settings.transaction_timeout_ms}
-        self._producer: Producer[Any, Any] = Producer(config | dict(settings.producer))
+        config |= settings.producer
+        self._dead_letter_topic, self._letter_bytes_max = dead_letter_topic, LARGE_LETTER_BYTES
+        if self._dead_letter_topic is not None:  # the tasks check the size of all other records
+            config["max.request.size"] = DEAD_LETTER_PRODUCER["max.request.size"]
+        self._producer: Producer[Any, Any] = Producer(config)
         self._settings, self._bridge = settings, bridge
         self._is_initialized = self._in_transaction = False
         self._began_ms = 0
@@ -52,7 +65,16 @@ class StreamsProducer:
             self._bridge.call(self._producer.begin_transaction)
             self._in_transaction, self._began_ms = True, now_ms()
 
+    def _admit_dead_letters(self, topic: str, rows: list[OutputRow]) -> None:
+        """Make room for large dead letters in advance: a rejected one would fail the transaction."""
+        size_bytes = max((letter_bytes(row[2], row[3], row[5]) for row in rows if row[0] == topic), default=0)
+        if size_bytes > self._letter_bytes_max:
+            self._bridge.call(admit_dead_letter, self._producer.network, topic, size_bytes)
+            self._letter_bytes_max = size_bytes
+
     def send(self, rows: list[OutputRow]) -> Deliveries:
+        if self._dead_letter_topic is not None:
+            self._admit_dead_letters(self._dead_letter_topic, rows)
         self._begin()
         with naming_acls(self._settings.application_id, "Write"):
             return block(self._producer.send_many(rows))  # encodes the batches here, not on the client thread

@@ -194,7 +194,10 @@ class StreamThread:
 
     def _main(self) -> None:
         try:
-            self._producer = StreamsProducer(self._settings, self.bridge, self.name, self._transactional_id)
+            dead_letters = self._environment.config.dead_letter_topic
+            self._producer = StreamsProducer(
+                self._settings, self.bridge, self.name, self._transactional_id, dead_letters
+            )
             with self.bridge.enter(self._client), self._producer.open():
                 self._call(self._enter_group)
                 try:
