@@ -78,7 +78,7 @@ class Streams:
     ) -> None:
         self.config = StreamsConfig.parse(config)
         self.topology = placed(topology, self.config)
-        self.settings = RuntimeSettings.parse(config)
+        self.settings = RuntimeSettings.parse(config, has_state=bool(self.topology.stores))
         for spec in topology.nodes.values():
             if self.settings.group_protocol == "streams" and isinstance(spec, SourceSpec) and spec.pattern is not None:
                 raise ValueError(f"group.protocol: {spec.name} reads a pattern, which needs the classic protocol")

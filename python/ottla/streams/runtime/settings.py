@@ -17,6 +17,9 @@ from ottla.streams.config import FUNCTION, keys_of, setting, switch
 from ottla.streams.runtime.assignment import TaskAssignor
 
 _MIB: Final = 1024 * 1024
+_TRANSACTION_MS: Final = 10_000
+_TRANSACTION_MS_MAX: Final = 900_000
+"""The default of the brokers' `transaction.max.timeout.ms`."""
 _CLIENT_PREFIXES: Final = ("security.", "sasl.", "ssl.", "retry.backoff.", "reconnect.backoff.", "connections.")
 """Settings with these prefixes are passed to all clients."""
 _HTTP_PREFIXES: Final = (
@@ -98,7 +101,11 @@ class RuntimeSettings:
     )
     threads: int = _positive("num.stream.threads", 1, "Number of stream threads.")
     exactly_once: bool = switch(
-        "processing.guarantee", "at_least_once", "exactly_once_v2", "The processing guarantee.", any_case=False
+        "processing.guarantee",
+        "at_least_once",
+        "exactly_once_v2",
+        "The processing guarantee. A topology with state stores defaults to exactly_once_v2.",
+        any_case=False,
     )
     commit_interval_ms: int = setting("commit.interval.ms", LONG, 30_000, "Commit interval; 100 with exactly-once.")
     poll_ms: int = setting("poll.ms", LONG, 100, "Maximum time that a thread waits for input.")
@@ -114,7 +121,11 @@ class RuntimeSettings:
     heartbeat_interval_ms: int = _positive("heartbeat.interval.ms", 500, "Interval between heartbeats.")
     max_poll_interval_ms: int = _positive("max.poll.interval.ms", 300_000, "Maximum time between a thread's polls.")
     request_timeout_ms: int = _positive("request.timeout.ms", 30_000, "Maximum time to wait for a response.")
-    transaction_timeout_ms: int = _positive("transaction.timeout.ms", 10_000, "Maximum duration of a transaction.")
+    transaction_timeout_ms: int = _positive(
+        "transaction.timeout.ms",
+        _TRANSACTION_MS,
+        "Maximum duration of a transaction. By default, 10 s or two commit intervals.",
+    )
     auto_offset_reset: str = _choice(
         "auto.offset.reset", "Where to start without an offset.", "earliest", "latest", "none"
     )
@@ -147,8 +158,8 @@ class RuntimeSettings:
         return int(str(self.producer.get("max.request.size", _MIB)))
 
     @classmethod
-    def parse(cls, settings: Mapping[str, Any]) -> RuntimeSettings:
-        """Read the runtime settings, and check the topology's.
+    def parse(cls, settings: Mapping[str, Any], *, has_state: bool = False) -> RuntimeSettings:
+        """Read the runtime settings, and check the topology's. `has_state` makes exactly-once the default.
 
         Raises:
             ValueError: A setting is missing, unknown or invalid. The message names its key.
@@ -182,12 +193,15 @@ class RuntimeSettings:
                     logger.warning(
                         "%s has no effect in a streams group: set the group configuration streams.%s", key, key
                     )
-        if values.get("exactly_once"):
-            values.setdefault("commit_interval_ms", 100)
+        if values.setdefault("exactly_once", has_state):
             parts["consumer."]["isolation.level"] = "read_committed"
-            timeout_ms = parts["producer."].get("transaction.timeout.ms", values.get("transaction_timeout_ms", 10_000))
+            interval_ms = values.setdefault("commit_interval_ms", 100)
+            timeout_ms = parts["producer."].get("transaction.timeout.ms", values.get("transaction_timeout_ms"))
+            if timeout_ms is None:
+                interval_ms = values["commit_interval_ms"] = min(interval_ms, _TRANSACTION_MS_MAX // 2)
+                timeout_ms = max(2 * interval_ms, _TRANSACTION_MS)
             values["transaction_timeout_ms"] = int(timeout_ms)
-            if values["commit_interval_ms"] >= int(timeout_ms):
+            if interval_ms >= int(timeout_ms):
                 raise ValueError(f"commit.interval.ms must be less than transaction.timeout.ms ({timeout_ms})")
         return cls(
             **values,
