@@ -461,6 +461,10 @@ DIFFERENCES = {
     "dead-letters": "Dead letters",
     "default-serdes": "Serdes that were not given",
     "unnamed-cogroup": "An unnamed cogroup of several re-keyed streams",
+    "table-join": "A join of two tables that both change before a commit",
+    "foreign-key-removal": "An inner foreign-key join whose row changes again before its response",
+    "window-expiry": "Joins of windowed tables, and windowed cogroups",
+    "suppressed-old": "Regrouping after `suppress`",
     "one-flush": "A cache that is written while another is flushed",
     "failures": "Valid topologies and records",
 }

@@ -21,11 +21,14 @@ DIFFERING = {
     "dead-letters": "g102-1069",
     "default-serdes": "r1-88 g102-1069 g102-3039",
     "failures": "r1-72 r1-218 g1-493 g101-598 g102-636 g102-8008 g102-8067",
+    "foreign-key-removal": "g102-3723",
     "join-edge": "q04",
     "late-session": "q20 q20-memory sessions-no-grace-1 sessions-no-grace-2 g102-2563 g102-5526",
     "old-aggregate": "g101-1045 g102-1650 g102-3723",
     "store-headers": "q40c q40e q40h q40-cached-c q40-cached-e q40-cached-h r1-248 g102-2422 g102-5962 g102-8008",
     "subscription-hash": "g102-3723 g103-3290",
+    "suppressed-old": "g102-1650",
+    "table-join": "g102-5526 g103-4510",
     "triggered-headers": (
         "q39b q39f q39-cached-b q39-cached-f q40b q40f q40-cached-b q40-cached-f g102-2563 g102-5526"
     ),
@@ -34,6 +37,7 @@ DIFFERING = {
     "valid-to": "q35",
     "versioned-delete": "g102-5962",
     "window-close": "q23 q23-memory q23-minutes q23-minutes-memory q23-replay g1-390",
+    "window-expiry": "g102-2563 g102-5526",
 }
 """The cases in which each documented difference shows. All others are equal on the code that users run."""
 IS_OTHER_SET = "OTTLA_STREAMS_GOLDEN" in os.environ

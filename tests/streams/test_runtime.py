@@ -421,19 +421,10 @@ def test_a_stopped_application_can_change_its_protocol(lab: Lab) -> None:
             lab.totals(counts, {"a": count})
 
 
-@pytest.mark.parametrize(("retention_ms", "last"), [(None, [None, 1]), (3_600_000, [1, 1])])
-def test_the_driver_and_an_application_agree_on_a_join_with_an_expired_window(
-    lab: Lab, retention_ms: int | None, last: list[int | None]
-) -> None:
+def test_the_driver_and_an_application_keep_a_window_for_the_slower_side_of_a_join(lab: Lab) -> None:
     a, b, out = (lab.topic(name, 1) for name in ("a", "b", "out"))
     builder, events = StreamsBuilder(), [(a, 1_000), (a, 600_000), (b, 1_000)]
-    one, other = (
-        builder.stream(topic)
-        .group_by_key()
-        .windowed_by(TimeWindows(60_000))
-        .count(Materialized(retention_ms=retention_ms))
-        for topic in (a, b)
-    )
+    one, other = (builder.stream(topic).group_by_key().windowed_by(TimeWindows(60_000)).count() for topic in (a, b))
     one.outer_join(other, lambda *counts: counts).to_stream().to(out)
     with TopologyTestDriver(builder.build()) as driver:
         for topic, timestamp in events:
@@ -444,5 +435,5 @@ def test_the_driver_and_an_application_agree_on_a_join_with_an_expired_window(
             producer.send(topic, b"0", key=b"k", timestamp_ms=timestamp)
             records = lab.read(out, lambda records: len(records) >= number)  # noqa: B023  # it is called at once
     assert (
-        [serdes.JSON.deserialize(record.value or b"") for record in records] == tested == [[1, None], [1, None], last]
+        [serdes.JSON.deserialize(record.value or b"") for record in records] == tested == [[1, None], [1, None], [1, 1]]
     )

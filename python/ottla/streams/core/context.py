@@ -51,6 +51,8 @@ class TaskContext:
     stores: dict[tuple[str, str], Any] = field(default_factory=dict)
     """The connected stores, by (node, store)."""
     global_stores: dict[str, Any]
+    nodes: dict[str, Any] = field(default_factory=dict)
+    """The nodes of the task by name, parents first."""
     schedules: dict[TimeKind, Heap[Schedule]] = field(default_factory=dict)
     """The punctuation schedules by kind of time. A kind is absent until a processor schedules one."""
     dropped: Counter[tuple[str, str]] = field(default_factory=Counter)

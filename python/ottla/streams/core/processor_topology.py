@@ -42,7 +42,7 @@ _IGNORE_CONTEXT: Final = (
 
 def build_nodes(topology: Topology, names: Collection[str], context: TaskContext) -> dict[str, Node]:
     """The nodes with these names, linked but not yet opened, parents first."""
-    config, nodes = context.config, dict[str, Node]()
+    config, nodes = context.config, context.nodes
     for spec in topology.nodes.values():
         if spec.name not in names:
             continue
@@ -53,7 +53,7 @@ def build_nodes(topology: Topology, names: Collection[str], context: TaskContext
             node = SinkNode(spec, context, topic).spawn(spec.name)
         else:
             node = PassThrough().spawn(spec.name)
-        nodes[spec.name] = node
+        nodes[spec.name], node.parents = node, [nodes[parent] for parent in spec.parents]
         if config.processor_wrapper is not None and isinstance(spec, ProcessorSpec):
             node = WrappedNode(node, config.processor_wrapper)
         for parent in spec.parents:

@@ -27,12 +27,14 @@ from ottla.streams.core.processor_topology import build_nodes, reads_context
 from ottla.streams.core.punctuation import Punctuator, punctuate
 from ottla.streams.core.sink import SinkNode
 from ottla.streams.core.state_manager import StateManager
+from ottla.streams.core.window_expiry import window_expiries
 from ottla.streams.errors import StreamsError
 from ottla.streams.key_partitions import PlacedKeys, WritersPlacement
 from ottla.streams.node_specs import ProcessorSpec, SourceSpec
 from ottla.streams.operators.aggregate import StreamAggregate, StreamReduce, TableAggregate
 from ottla.streams.operators.batched import BufferingNode, MapBatches
 from ottla.streams.operators.node import Node
+from ottla.streams.operators.table_join import JoinMerge
 from ottla.streams.records import NO_HEADERS, NO_TIMESTAMP, InputRecord, SourceRecord
 from ottla.streams.schema_keys import whole_keys
 from ottla.streams.stores.cache import CacheBudget
@@ -113,6 +115,9 @@ class Task:
             if isinstance(spec := topology.nodes[name], SourceSpec)
         }
         self._buffering = [node for node in self._nodes.values() if isinstance(node, BufferingNode)]
+        self._joins: list[JoinMerge] = []
+        is_exact = "window-expiry" in config._kafka_exact
+        self._window_expiries = [] if is_exact else window_expiries(self._nodes.values(), self.context.stores)
         self._expiring = [store for store in self.state.stores.values() if getattr(store, "expiry", None) is not None]
         self._reads_context |= bool(self._expiring)
         if opened:
@@ -142,6 +147,7 @@ class Task:
                 node.open(self.context)
             except Exception as error:
                 raise StreamsError(f"{node.name} cannot be opened: {error}", node=node.name) from error
+        self._joins = [node for node in self._buffering if isinstance(node, JoinMerge) and node.has_shared_input]
 
     def close(self) -> None:
         """Close all nodes and stores, then raise the first StreamsError, if any."""
@@ -239,7 +245,7 @@ class Task:
     def _forward(self, node: Node | None, records: Iterable[Queued], order: Sequence[RecordQueue] = ()) -> None:
         """Forward records from a source node. Without one, `order[0]` is the queue of the current record."""
         context, expiring, schedules = self.context, self._expiring, self.context.schedules
-        forward = None if node is None else node.forward
+        forward, joins = None if node is None else node.forward, self._joins
         self.needs_commit = True
         for key, value, timestamp, source in records:
             if timestamp > context.stream_time:
@@ -254,6 +260,9 @@ class Task:
                         store.expire(context.stream_time)
                     context.timestamp, context.headers = timestamp, headers
                 (forward or order[0].node.forward)(key, value, timestamp, headers)
+                if joins:
+                    for join in joins:
+                        join.advance()
             except Exception as error:
                 raise attribute_error(error, f" for the record at {location(source)}") from cause(error)
             if "stream" in schedules:
@@ -314,6 +323,8 @@ class Task:
             state.flush()
             if state.budget.flushes == flushes:
                 break
+        for expiry in self._window_expiries:
+            expiry.advance()
 
     # ---- progress ----
 
@@ -342,3 +353,5 @@ class Task:
         for node in self._nodes.values():
             prefix = f"{node.name}/"
             node.restore_times({key.removeprefix(prefix): ms for key, ms in times.items() if key.startswith(prefix)})
+        for expiry in self._window_expiries:
+            expiry.advance()

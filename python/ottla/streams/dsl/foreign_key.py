@@ -13,9 +13,9 @@ from ottla.streams.node_specs import Partitioner
 from ottla.streams.operators.foreign_key import (
     RESPONSE,
     SUBSCRIPTION,
+    ForeignKeyJoin,
     ForeignTableJoin,
     ResponseJoin,
-    SerdeChoice,
     SubscriptionJoin,
     SubscriptionReceive,
     SubscriptionSend,
@@ -76,8 +76,10 @@ def join_foreign_key(
     subscriptions = (
         plan.new_name("KTABLE-FK-JOIN-SUBSCRIPTION-REGISTRATION-", name, "-subscription-registration") + "-topic"
     )
-    choice = SerdeChoice(flow.key_serde, flow.value_serde, other_flow.key_serde, other_flow.value_serde, subscriptions)
-    subscribe = SubscriptionSend(choice, foreign_key, left=left)
+    join = ForeignKeyJoin(
+        flow.key_serde, flow.value_serde, other_flow.key_serde, other_flow.value_serde, subscriptions, left
+    )
+    subscribe = SubscriptionSend(join, foreign_key)
     sender = step(
         "KTABLE-FK-JOIN-SUBSCRIPTION-REGISTRATION-", "-subscription-registration-processor", subscribe, flow.step
     )
@@ -93,14 +95,12 @@ def join_foreign_key(
     store_name = plan.new_name("KTABLE-FK-JOIN-SUBSCRIPTION-STATE-STORE-", name, "-subscription-store")
     store = timestamped_key_value_store(store_name, serdes.BYTES, SUBSCRIPTION)
     processor = "KTABLE-FK-JOIN-SUBSCRIPTION-PROCESSOR-"
-    receiver = step(
-        processor, "-subscription-receive", SubscriptionReceive(choice, store_name), source, stores=(store,)
-    )
+    receiver = step(processor, "-subscription-receive", SubscriptionReceive(join, store_name), source, stores=(store,))
     view = other_operator.view()
     responder = step(
-        processor, "-subscription-join-foreign", SubscriptionJoin(choice, view), receiver, connected=view.store_names()
+        processor, "-subscription-join-foreign", SubscriptionJoin(join, view), receiver, connected=view.store_names()
     )
-    notify = ForeignTableJoin(choice, store_name)
+    notify = ForeignTableJoin(join, store_name)
     notifier = step(processor, "-foreign-join-subscription", notify, other_flow.step, stores=(store,))
     notifier.followers.append((notify, None))
 
@@ -118,7 +118,7 @@ def join_foreign_key(
     resolver = step(
         "KTABLE-FK-JOIN-SUBSCRIPTION-RESPONSE-RESOLVER-PROCESSOR-",
         "-subscription-response-resolver",
-        ResponseJoin(choice, foreign_key, view, joiner, left=left),
+        ResponseJoin(join, foreign_key, view, joiner),
         source,
         connected=view.store_names(),
     )

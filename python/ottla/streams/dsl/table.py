@@ -49,7 +49,7 @@ def filter_rows(
     *,
     keep: bool,
 ) -> Table:
-    store = _named_store(table, materialized, "KTABLE-FILTER-")
+    store = _named_store(table, materialized, "KTABLE-FILTER-", table.flow.value_serde)
     operator = TableFilter(table.operator, predicate, wanted=keep, store_name=None if store is None else store.name)
     result = _derive(table, "KTABLE-FILTER-", operator, name, store, materialized, value_serde=table.flow.value_serde)
     result.flow.step.followers.append((operator, None))
@@ -71,19 +71,21 @@ def transform_values(
     materialized: Materialized[Any, Any] | None,
     name: str | None,
 ) -> Table:
-    store = None if materialized is None or materialized.name is None else Store(materialized.name, True, materialized)
+    store = None if materialized is None or materialized.name is None else _named_store(table, materialized, "")
     operator = TableTransformValues(table.operator, supplier, None if store is None else store.name)
     return _derive(table, "KTABLE-TRANSFORMVALUES-", operator, name, store, None, connected=stores)
 
 
-def _named_store(table: Table, materialized: Materialized[Any, Any] | None, prefix: str) -> Store | None:
+def _named_store(
+    table: Table, materialized: Materialized[Any, Any] | None, prefix: str, value_serde: Serde[Any] | None = None
+) -> Store | None:
     """A table that is derived value by value gets a store only if the user names one."""
     if materialized is None:
         return None
     if materialized.name is None:
         table.flow.plan.new_store_name(prefix)  # Kafka advances its counter for generated names here
         return None
-    return Store(materialized.name, True, materialized)
+    return Store(materialized.name, True, materialized.with_defaults(table.flow.key_serde, value_serde))
 
 
 def _derive(

@@ -10,8 +10,9 @@ from collections.abc import Awaitable, Callable
 from concurrent.futures import Future
 from typing import Any, NamedTuple
 
+from ottla.streams.config import log_and_fail
 from ottla.streams.core.context import TaskContext
-from ottla.streams.core.error_handling import handle_error
+from ottla.streams.core.error_handling import HandledError, handle_error
 from ottla.streams.errors import StreamsError
 from ottla.streams.operators.node import Columns, Node
 from ottla.streams.records import Headers
@@ -36,6 +37,22 @@ class BufferingNode(Node):
     def finish(self) -> None:
         """Wait for all results, and forward them."""
         raise NotImplementedError
+
+    def _resume(self, node: Node, source: Any, step: Callable[..., None], *record: Any) -> None:
+        """Call a postponed `step` of `node` with a record, as if its input record `source` were the current one."""
+        context = self.context
+        before = context.source, context.timestamp, context.headers
+        context.source, context.timestamp, context.headers = source, *record[2:]
+        try:
+            step(*record)
+        except HandledError:
+            raise
+        except Exception as error:
+            if context.config.processing_handler is log_and_fail and context.config.dead_letter_topic is None:
+                raise  # nothing guards the downstream nodes then, and the traceback names the one that failed
+            handle_error(context, context.config.processing_handler, node.name, error)
+        finally:
+            context.source, context.timestamp, context.headers = before
 
     def _emit(self, buffered: _Buffered, key: Any, value: Any, timestamp: int) -> None:
         context = self.context

@@ -118,6 +118,13 @@ class CountAggregate(TableNode):
         assert self.store_name is not None
         return _CountView(self.store_name)
 
+    def origins(self) -> list[TableNode]:
+        raise StreamsError(
+            f"{self.name} does not keep its complete count windows, so another table cannot be joined with them. Call "
+            "to_stream().to_table() first",
+            node=self.name,
+        )
+
     def open(self, context: TaskContext) -> None:
         super().open(context)
         assert self.store_name is not None

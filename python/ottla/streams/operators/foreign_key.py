@@ -4,21 +4,32 @@ A left row subscribes to its foreign key through a topic that is partitioned lik
 returns through a second topic, with a digest of the left value that subscribed. A response whose digest no longer
 matches is stale, and is dropped.
 
+An inner join does not respond to a subscription whose right row is missing, so in Kafka a dropped response may have
+been the only one that removes a result. Here, none is lost:
+
+- A response without a value has the digest of its foreign key, and holds for any left value with that key.
+- Every unsubscription has a response, which follows all earlier responses of its partition.
+- If a left row has a foreign key again when the response to its deletion arrives, it subscribes again.
+
+A cache may show a value that it never forwards. So responses wait for the left table's cache, and subscribers that have
+seen the right table's cache are notified by the next commit.
+
 Source: Kafka's SubscriptionSendProcessorSupplier, SubscriptionReceiveProcessorSupplier,
 SubscriptionJoinProcessorSupplier, ForeignTableJoinProcessorSupplier and ResponseJoinProcessorSupplier.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Hashable
 from enum import IntEnum
 from struct import Struct
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, TypeVar
 
 from ottla._native import murmur3_128
 from ottla.streams.core.context import TaskContext
 from ottla.streams.errors import SerializationError
-from ottla.streams.operators.node import Node, View
+from ottla.streams.operators.batched import BufferingNode
+from ottla.streams.operators.node import Node, TableNode, View, is_pending
 from ottla.streams.records import Change, Headers
 from ottla.streams.schema_keys import for_topic
 from ottla.streams.serdes import LOSSLESS, Serde
@@ -92,8 +103,8 @@ def to_subscriber(topic: str, key: Any, value: Response, partitions: int) -> lis
     return [value.partition]
 
 
-class SerdeChoice(NamedTuple):
-    """The serdes of both tables. None stands for the application's default."""
+class ForeignKeyJoin(NamedTuple):
+    """What the nodes of a join share. Among the serdes, None stands for the application's default."""
 
     primary_key: Serde[Any] | None
     value: Serde[Any] | None
@@ -101,23 +112,46 @@ class SerdeChoice(NamedTuple):
     foreign_value: Serde[Any] | None
     topic: str
     """The subscription topic. As in Kafka, subjects are those of its name with a suffix."""
+    is_left_join: bool
+
+
+_N = TypeVar("_N", bound="_ForeignKeyNode")
 
 
 class _ForeignKeyNode(Node):
-    __slots__ = ("_foreign_key", "_foreign_value", "_primary_key", "_serdes", "_value")
+    __slots__ = ("_foreign_key", "_foreign_value", "_keeps_removals", "_primary_key", "_spec", "_value")
 
-    def __init__(self, serdes: SerdeChoice) -> None:
-        self._serdes = serdes
+    def __init__(self, join: ForeignKeyJoin) -> None:
+        self._spec = join
 
     def open(self, context: TaskContext) -> None:
         super().open(context)
-        config, serdes = context.config, self._serdes
+        config, serdes = context.config, self._spec
         keys, values = config.default_key_serde, config.default_value_serde
         topic = f"{config.application_id}-{serdes.topic}"
         self._primary_key = for_topic(serdes.primary_key or keys, f"{topic}-pk", is_key=True, is_stored=True)
         self._value = serdes.value or values
         self._foreign_key = for_topic(serdes.foreign_key or keys, f"{topic}-fk", is_key=True, is_stored=True)
         self._foreign_value = for_topic(serdes.foreign_value or values, f"{topic}-response")
+        self._keeps_removals = not serdes.is_left_join and "foreign-key-removal" not in config._kafka_exact
+
+    def _partner(self, kind: type[_N]) -> _N:
+        """Another node of the same join. Those of one side share a store, and so a task."""
+        nodes = self.context.nodes.values()
+        return next(node for node in nodes if isinstance(node, kind) and node._spec is self._spec)
+
+    def _key_digest(self, foreign_key: Any) -> bytes:
+        return murmur3_128(b"\0" if foreign_key is None else b"\1" + self._foreign_key.serialize(foreign_key))
+
+    def _respond(
+        self, foreign_key: Any, subscription: Subscription, value: bytes | None, timestamp: int, headers: Headers
+    ) -> None:
+        digest = subscription.digest
+        if value is None and self._keeps_removals:
+            is_deleted = subscription.instruction is Instruction.DELETE_AND_PROPAGATE
+            digest = _NO_DIGEST if is_deleted else self._key_digest(foreign_key)
+        primary_key = self._primary_key.deserialize(subscription.primary_key)
+        self.forward(primary_key, Response(subscription.partition, digest, value), timestamp, headers)
 
     def _digest(self, key: Any, value: Any, extractor: Callable[[Any, Any], Any]) -> bytes:
         """Hash a left value, or only its foreign key if the value's bytes change when its class gets a new field.
@@ -128,19 +162,17 @@ class _ForeignKeyNode(Node):
             return _NO_DIGEST
         if self._value in LOSSLESS or "subscription-hash" in self.context.config._kafka_exact:
             return murmur3_128(self._value.serialize(value))
-        foreign_key = extractor(key, value)
-        return murmur3_128(b"\0" if foreign_key is None else b"\1" + self._foreign_key.serialize(foreign_key))
+        return self._key_digest(extractor(key, value))
 
 
 class SubscriptionSend(_ForeignKeyNode):
     """Turns changes of the left table into subscriptions, keyed by the foreign key."""
 
-    __slots__ = ("_extractor", "_left", "versioned")
+    __slots__ = ("_extractor", "versioned")
 
-    def __init__(self, serdes: SerdeChoice, extractor: Callable[[Any, Any], Any], *, left: bool) -> None:
-        super().__init__(serdes)
+    def __init__(self, join: ForeignKeyJoin, extractor: Callable[[Any, Any], Any]) -> None:
+        super().__init__(join)
         self._extractor = extractor
-        self._left = left
         self.versioned = False
         """Whether the left table is versioned."""
 
@@ -159,7 +191,7 @@ class SubscriptionSend(_ForeignKeyNode):
             subscription = Subscription(instruction, self.context.partition, digest, self._primary_key.serialize(key))
             self.forward(foreign_key, subscription, timestamp, headers)
 
-        if self._left:
+        if self._spec.is_left_join:
             if value.old is None and value.new is None:
                 return
             if old is not None and self._differ(new, old):
@@ -176,6 +208,12 @@ class SubscriptionSend(_ForeignKeyNode):
         else:
             send(new, Instruction.PROPAGATE_IF_FOUND)
 
+    def resubscribe(self, key: Any, value: Any, timestamp: int, headers: Headers) -> None:
+        """Request a response for a row that has a foreign key, even if the right row is missing."""
+        digest, primary_key = self._digest(key, value, self._extractor), self._primary_key.serialize(key)
+        subscription = Subscription(Instruction.PROPAGATE, self.context.partition, digest, primary_key)
+        self.forward(self._extractor(key, value), subscription, timestamp, headers)
+
     def _differ(self, new: Any, old: Any) -> bool:
         return new is None or self._foreign_key.serialize(new) != self._foreign_key.serialize(old)
 
@@ -185,8 +223,8 @@ class SubscriptionReceive(_ForeignKeyNode):
 
     __slots__ = ("_store", "store_name")
 
-    def __init__(self, serdes: SerdeChoice, store_name: str) -> None:
-        super().__init__(serdes)
+    def __init__(self, join: ForeignKeyJoin, store_name: str) -> None:
+        super().__init__(join)
         self.store_name = store_name
 
     def open(self, context: TaskContext) -> None:
@@ -213,37 +251,43 @@ def _prefix(serde: Serde[Any], foreign_key: Any) -> bytes:
 class SubscriptionJoin(_ForeignKeyNode):
     """Responds to a subscription with the right table's current value."""
 
-    __slots__ = ("_getter", "_view")
+    __slots__ = ("_notifier", "_view", "getter")
 
-    def __init__(self, serdes: SerdeChoice, view: View) -> None:
-        super().__init__(serdes)
+    def __init__(self, join: ForeignKeyJoin, view: View) -> None:
+        super().__init__(join)
         self._view = view
 
     def open(self, context: TaskContext) -> None:
         super().open(context)
-        self._getter = self._view.open(context, self.name)
+        self.getter, self._notifier = self._view.open(context, self.name), self._partner(ForeignTableJoin)
 
     def process(self, key: Any, value: Subscription, timestamp: int, headers: Headers) -> None:
-        found = None if key is None else self._getter.get(key)
         instruction = value.instruction
-        if instruction is Instruction.DELETE or (instruction is Instruction.PROPAGATE_IF_FOUND and found is None):
+        if instruction is Instruction.DELETE:
+            if self._keeps_removals:
+                self._respond(key, value, None, timestamp, headers)
+            return
+        found = None
+        if key is not None:
+            found = self.getter.get(key)
+            self._notifier.on_read(key, timestamp, headers)
+        if found is None and instruction is Instruction.PROPAGATE_IF_FOUND:
             return
         foreign_value = None
         if found is not None:
             timestamp = max(timestamp, found.timestamp)
             if instruction is not Instruction.DELETE_AND_PROPAGATE:
                 foreign_value = self._foreign_value.serialize(found.value)
-        primary_key = self._primary_key.deserialize(value.primary_key)
-        self.forward(primary_key, Response(value.partition, value.digest, foreign_value), timestamp, headers)
+        self._respond(key, value, foreign_value, timestamp, headers)
 
 
-class ForeignTableJoin(_ForeignKeyNode):
+class ForeignTableJoin(_ForeignKeyNode, BufferingNode):
     """Sends each change of the right table to all subscribers of its key."""
 
-    __slots__ = ("_store", "store_name", "versioned")
+    __slots__ = ("_origins", "_store", "_unconfirmed", "store_name", "versioned")
 
-    def __init__(self, serdes: SerdeChoice, store_name: str) -> None:
-        super().__init__(serdes)
+    def __init__(self, join: ForeignKeyJoin, store_name: str) -> None:
+        super().__init__(join)
         self.store_name = store_name
         self.versioned = False
         """Whether the right table is versioned."""
@@ -251,6 +295,24 @@ class ForeignTableJoin(_ForeignKeyNode):
     def open(self, context: TaskContext) -> None:
         super().open(context)
         self._store = context.store(self.store_name, self.name)
+        self._origins: list[TableNode] = self.parents[0].origins()
+        self._unconfirmed: dict[bytes, tuple[Any, Any, int, Headers]] = {}
+        """By prefix: the source, key, timestamp and headers of a subscription that has read a pending value."""
+
+    def on_read(self, key: Any, timestamp: int, headers: Headers) -> None:
+        """Note that a subscription has looked up the key."""
+        if is_pending(self._origins, key):
+            self._unconfirmed[_prefix(self._foreign_key, key)] = self.context.source, key, timestamp, headers
+
+    def finish(self) -> None:
+        for source, key, timestamp, headers in list(self._unconfirmed.values()):
+            if not is_pending(self._origins, key):
+                self._resume(self, source, self._confirm, key, None, timestamp, headers)
+
+    def _confirm(self, key: Any, _: None, timestamp: int, headers: Headers) -> None:
+        del self._unconfirmed[_prefix(self._foreign_key, key)]
+        found = self._partner(SubscriptionJoin).getter.get(key)
+        self.process(key, Change(None if found is None else found.value), timestamp, headers)
 
     def process(self, key: Any, value: Change, timestamp: int, headers: Headers) -> None:
         if key is None or (self.versioned and not value.is_latest):
@@ -258,51 +320,66 @@ class ForeignTableJoin(_ForeignKeyNode):
             return
         prefix = _prefix(self._foreign_key, key)
         foreign_value = None if value.new is None else self._foreign_value.serialize(value.new)
+        self._unconfirmed.pop(prefix, None)
         after = (int.from_bytes(prefix) + 1).to_bytes(len(prefix))
         for combined, found in self._store.range(prefix, after):
             if combined.startswith(prefix):
-                subscription = found.value
-                primary_key = self._primary_key.deserialize(subscription.primary_key)
-                self.forward(
-                    primary_key,
-                    Response(subscription.partition, subscription.digest, foreign_value),
-                    timestamp,
-                    headers,
-                )
+                self._respond(key, found.value, foreign_value, timestamp, headers)
 
 
-class ResponseJoin(_ForeignKeyNode):
+class ResponseJoin(_ForeignKeyNode, BufferingNode):
     """Joins a response with the left value, unless that value has changed since it subscribed."""
 
-    __slots__ = ("_extractor", "_getter", "_joiner", "_left", "_view")
+    __slots__ = ("_extractor", "_getter", "_joiner", "_origins", "_sender", "_view", "_waiting")
 
     def __init__(
-        self,
-        serdes: SerdeChoice,
-        extractor: Callable[[Any, Any], Any],
-        view: View,
-        joiner: Callable[[Any, Any], Any],
-        *,
-        left: bool,
+        self, join: ForeignKeyJoin, extractor: Callable[[Any, Any], Any], view: View, joiner: Callable[[Any, Any], Any]
     ) -> None:
-        super().__init__(serdes)
+        super().__init__(join)
         self._extractor = extractor
         self._view = view
         self._joiner = joiner
-        self._left = left
 
     def open(self, context: TaskContext) -> None:
         super().open(context)
-        self._getter = self._view.open(context, self.name)
+        self._getter, self._sender = self._view.open(context, self.name), self._partner(SubscriptionSend)
+        self._origins: list[TableNode] = self._sender.parents[0].origins()
+        self._waiting: dict[Hashable, dict[bytes, tuple[Any, Any, Response, int, Headers]]] = {}
+        """By key and digest: the source and the record of the last response, in the order of their arrival."""
 
     def process(self, key: Any, value: Response, timestamp: int, headers: Headers) -> None:
+        origins = self._origins
+        if is_pending(origins, key) or (self._waiting and origins[0].identify(key) in self._waiting):
+            responses = self._waiting.setdefault(origins[0].identify(key), {})
+            responses.pop(value.digest, None)
+            responses[value.digest] = self.context.source, key, value, timestamp, headers
+        else:
+            self._join(key, value, timestamp, headers)
+
+    def finish(self) -> None:
+        for name, responses in list(self._waiting.items()):
+            if not is_pending(self._origins, next(iter(responses.values()))[1]):
+                for source, *record in self._waiting.pop(name).values():
+                    self._resume(self, source, self._join, *record)
+
+    def _join(self, key: Any, value: Response, timestamp: int, headers: Headers) -> None:
         found = self._getter.get(key)
         current = None if found is None else found.value
+        if found is None and any(origin.has_expired(key) for origin in self._origins):
+            self.context.drop(self.name, "expired window")
+            return
+        if value.foreign_value is None and self._keeps_removals:
+            foreign_key = None if current is None else self._extractor(key, current)
+            if value.digest == (_NO_DIGEST if foreign_key is None else self._key_digest(foreign_key)):
+                self.forward(key, None, timestamp, headers)
+                return
+            if value.digest == _NO_DIGEST:
+                self._sender.resubscribe(key, current, timestamp, headers)
         if self._digest(key, current, self._extractor) != value.digest:
             self.context.drop(self.name, "stale subscription response")
             return
         result = None
-        if value.foreign_value is not None or (self._left and found is not None):
+        if value.foreign_value is not None or (self._spec.is_left_join and found is not None):
             foreign = None if value.foreign_value is None else self._foreign_value.deserialize(value.foreign_value)
             result = self._joiner(current, foreign)
         self.forward(key, result, timestamp, headers)

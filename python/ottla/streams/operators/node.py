@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import copy
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Hashable, Iterable, Mapping
 from itertools import repeat
 from typing import Any, NamedTuple, Protocol, TypeAlias
 
@@ -43,9 +43,10 @@ def nothing(key: Any, value: Any, timestamp: int, headers: Headers) -> None:
 class Node:
     """A node of a running topology."""
 
-    __slots__ = ("children", "context", "forward", "name")
+    __slots__ = ("children", "context", "forward", "name", "parents")
 
     name: str
+    parents: list[Any]
     children: list[Node]
     forward: Process
     """Passes a record to all children, in order."""
@@ -161,14 +162,20 @@ class StoreView:
 
 
 class _WindowGetter:
-    __slots__ = ("_store",)
+    """Hides the windows that an aggregation emits on close, until it has done so."""
+
+    __slots__ = ("_has_emitted", "_store")
 
     versioned = False
 
-    def __init__(self, store: Any) -> None:
+    def __init__(self, store: Any, context: TaskContext) -> None:
         self._store = store
+        writer = next(node for node in context.nodes.values() if getattr(node, "store_name", None) == store.name)
+        self._has_emitted = (lambda _: True) if "table-join" in context.config._kafka_exact else writer.has_emitted
 
     def get(self, key: Windowed[Any]) -> ValueAndTimestamp[Any] | None:
+        if not self._has_emitted(key.window):
+            return None
         return self._store.fetch_one(key.key, key.window.start)  # type: ignore[no-any-return]
 
     def get_as_of(self, key: Any, timestamp: int) -> ValueAndTimestamp[Any] | None:
@@ -179,7 +186,7 @@ class _SessionGetter(_WindowGetter):
     __slots__ = ()
 
     def get(self, key: Windowed[Any]) -> ValueAndTimestamp[Any] | None:
-        value = self._store.fetch_session(key.key, key.window.start, key.window.end)
+        value = self._store.fetch_session(key.key, *key.window) if self._has_emitted(key.window) else None
         return None if value is None else ValueAndTimestamp(value, key.window.end)
 
 
@@ -189,7 +196,7 @@ class WindowView(StoreView):
     __slots__ = ()
 
     def open(self, context: TaskContext, node: str) -> Getter:
-        return _WindowGetter(super().open(context, node))
+        return _WindowGetter(super().open(context, node), context)
 
 
 class SessionView(StoreView):
@@ -198,7 +205,7 @@ class SessionView(StoreView):
     __slots__ = ()
 
     def open(self, context: TaskContext, node: str) -> Getter:
-        return _SessionGetter(super().open(context, node))
+        return _SessionGetter(super().open(context, node), context)
 
 
 class TableNode(Node):
@@ -209,6 +216,8 @@ class TableNode(Node):
     """
 
     __slots__ = ("sends_old", "store_name")
+
+    store: Any
 
     def __init__(self, store_name: str | None) -> None:
         self.store_name = store_name
@@ -222,6 +231,22 @@ class TableNode(Node):
     def view(self) -> View:
         assert self.store_name is not None
         return StoreView(self.store_name)
+
+    def origins(self) -> list[TableNode]:
+        """The nodes whose state `view` reads. A lookup sees their updates before they have forwarded them."""
+        return [self] if self.store_name is not None else self.parents[0].origins()
+
+    def identify(self, key: Any) -> Hashable:
+        """The key as the store's cache knows it. Only for `origins`."""
+        return self.store.key_serde.serialize(key)  # type: ignore[no-any-return]
+
+    def is_pending(self, key: Any) -> bool:
+        """Whether it holds back an update of the key, which a later one may cancel. Only for `origins`."""
+        return not getattr(self.store, "versioned", False) and self.store.is_cached(self.identify(key))
+
+    def has_expired(self, key: Any) -> bool:
+        """Whether its store may have had the key's window, but has dropped it since. Only for `origins`."""
+        return False
 
     def _flushed(self, changes: Changes) -> None:
         """Forward the entries of a flushed cache, each in the context of the input record that caused it."""
@@ -240,12 +265,18 @@ class TableNode(Node):
             context.source = current
 
 
+def is_pending(origins: list[TableNode], key: Any) -> bool:
+    """Whether a lookup of the key may find a value that its table has not forwarded."""
+    for origin in origins:  # noqa: SIM110  # any() is slower
+        if origin.is_pending(key):
+            return True
+    return False
+
+
 class StoredTable(TableNode):
     """A table node that may write its results to a key-value store. If that has a cache, the cache forwards them."""
 
     __slots__ = ("_cached", "_keeps_headers", "store")
-
-    store: Any
 
     def open(self, context: TaskContext) -> None:
         super().open(context)

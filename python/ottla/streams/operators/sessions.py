@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Hashable, Mapping
 from typing import Any
 
 from ottla.streams.core.context import TaskContext
@@ -72,6 +72,16 @@ class SessionAggregate(TableNode):
         """The cache keys of sessions that are the last of their keys, and have not left the cache yet."""
         self.store = context.store(self.store_name, self.name)
         self._cached = not self._on_close and self.store.on_flush(self._flushed, send_old=self.sends_old)
+
+    def identify(self, key: Windowed[Any]) -> Hashable:
+        return self.store.key_serde.serialize(key.key), key.window.end, key.window.start
+
+    def has_emitted(self, window: Window) -> bool:
+        """False for a session whose only result is still to come."""
+        return not self._on_close or window.end < self._clock.closed_until
+
+    def has_expired(self, key: Windowed[Any]) -> bool:
+        return bool(key.window.end < self.store.kept_from)
 
     def times(self) -> dict[str, int]:
         return super().times() | {"closed": self._clock.closed_until}

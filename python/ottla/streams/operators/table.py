@@ -233,6 +233,11 @@ class _TransformView:
         return _DerivedGetter(self._parent.open(context, node), compute)
 
 
+def _is_same_key(one: Any, other: Any) -> bool:
+    """Equal keys may be serialized differently, as 1 and 1.0 are. Two updates instead of one are always right."""
+    return bool(one == other) and (type(one) is str or repr(one) == repr(other))
+
+
 class TableGroupBy(Node):
     """Sends the old value of a key to its old group and the new one to its new group."""
 
@@ -254,7 +259,7 @@ class TableGroupBy(Node):
             new = None
         if old is not None and (old[0] is None or old[1] is None):
             old = None
-        if old is not None and new is not None and old[0] == new[0]:
+        if old is not None and new is not None and _is_same_key(old[0], new[0]):
             self.forward(old[0], Change(new[1], old[1], value.is_latest), timestamp, headers)
             return
         if old is not None:
@@ -294,6 +299,9 @@ class CogroupMerge(TableNode):
 
     def view(self) -> View:
         return _CogroupView(self._parents[0].view())
+
+    def origins(self) -> list[TableNode]:
+        return self.parents
 
     def process(self, key: Any, value: Change, timestamp: int, headers: Headers) -> None:
         self.forward(key, value, timestamp, headers)
@@ -352,10 +360,19 @@ class Suppress(TableNode):
         assert self.store_name is not None
         return _SuppressView(self.store_name, self._parent.view())
 
+    def origins(self) -> list[TableNode]:
+        return self.parents[0].origins()  # type: ignore[no-any-return]
+
+    @property
+    def earliest(self) -> int:
+        """The lowest time of a buffered change."""
+        return self._buffer.earliest
+
     def open(self, context: TaskContext) -> None:
         super().open(context)
         assert self.store_name is not None
         self._buffer: SuppressBuffer = context.store(self.store_name, self.name)
+        self._buffer.emits_last_old = "suppressed-old" in context.config._kafka_exact
         self.stream_time = NO_TIMESTAMP
 
     def process(self, key: Any, value: Change, timestamp: int, headers: Headers) -> None:

@@ -5,7 +5,7 @@ Source: Kafka's KStreamWindowAggregate and KStreamSlidingWindowAggregate.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Hashable, Iterator, Mapping
 from typing import Any, TypeAlias
 
 from ottla.streams.core.context import TaskContext
@@ -88,6 +88,16 @@ class _WindowAggregate(TableNode):
         self._cached = not self._on_close and self.store.on_flush(self._flushed, send_old=self.sends_old)
         sends_old = self.sends_old and not self._cached and not self._on_close
         self._reads_old = sends_old and "old-aggregate" not in context.config._kafka_exact
+
+    def identify(self, key: Windowed[Any]) -> Hashable:
+        return self.store.key_serde.serialize(key.key), key.window.start
+
+    def has_emitted(self, window: Window) -> bool:
+        """False for a window whose only result is still to come."""
+        return not self._on_close or window.end + isinstance(self, SlidingAggregate) <= self._clock.closed_until
+
+    def has_expired(self, key: Windowed[Any]) -> bool:
+        return bool(key.window.start < self.store.kept_from)
 
     def times(self) -> dict[str, int]:
         return super().times() | {"closed": self._clock.closed_until}

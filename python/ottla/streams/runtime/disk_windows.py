@@ -14,6 +14,7 @@ from operator import itemgetter
 from typing import Any, Final, Protocol, TypeAlias
 
 from ottla._native import RowBuffer
+from ottla.streams.stores.engine import expired_until
 
 WRITE_ROWS: Final = 1_000
 """A flush creates Python objects for this many rows of a `RowBuffer` at a time."""
@@ -62,6 +63,7 @@ class TimedTable:
         "_dirty_from",
         "_execute",
         "_expired",
+        "_kept",
         "_recent_from",
         "_retention_ms",
         "_scans",
@@ -78,6 +80,7 @@ class TimedTable:
         self.clock = self._delete_at = self._written_until = clock
         self._expired = clock - retention_ms
         """Rows at or before this time have expired."""
+        self._kept = (0, 0)
         self._dirty: dict[tuple[Any, Any, Any], bytes | None] = {}
         """The pending writes, by primary key."""
         self._appended: list[Any] = []
@@ -109,8 +112,16 @@ class TimedTable:
             self.size_bytes += self._keep(key, row_time, row_second, value)
         self._database.free_bytes -= self.size_bytes
 
+    def keep_from(self, first: int, limit_ms: int) -> None:
+        self._kept = first, limit_ms
+        if (expired := expired_until(self.clock, self._retention_ms, self._kept)) < self._expired:
+            self._recent_from = max(self._recent_from, self._expired + 1)  # `_load` has skipped the earlier rows
+        self._expired = expired
+
     def _advance(self, time: int) -> None:
         self.clock, self._expired = time, time - self._retention_ms
+        if self._kept[1]:
+            self._expired = expired_until(time, self._retention_ms, self._kept)
         if time >= self._delete_at:
             self._delete_expired()
 

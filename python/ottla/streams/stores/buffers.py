@@ -150,6 +150,7 @@ class SuppressBuffer:
         "_order",
         "_times",
         "_value_serde",
+        "emits_last_old",
         "name",
         "size_bytes",
     )
@@ -159,6 +160,8 @@ class SuppressBuffer:
     ) -> None:
         self.name = name
         self.size_bytes = 0
+        self.emits_last_old = False
+        """Kafka emits the old value of the last change, which downstream nodes may never have seen."""
         self._key_serde = key_serde
         self._value_serde = value_serde
         self._context = context
@@ -222,9 +225,9 @@ class SuppressBuffer:
         while self._order and wanted():
             _, data = self._order[0]
             buffered = self._entries[data]
+            old = buffered.old if self.emits_last_old else buffered.prior
             change = Change(
-                None if buffered.new is None else decode(buffered.new),
-                None if buffered.old is None else decode(buffered.old),
+                None if buffered.new is None else decode(buffered.new), None if old is None else decode(old)
             )
             source, context.source = context.source, buffered.source
             try:

@@ -361,6 +361,7 @@ def window_store(
             setup.key_serde(key_serde),
             setup.value_serde(value_serde),
             size_ms=size_ms,
+            retention_ms=retention_ms,
             keeps_headers=setup.config.keeps_headers if headers is None else headers,
             duplicates=duplicates,
             context=setup.context,

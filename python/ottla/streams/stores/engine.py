@@ -30,7 +30,17 @@ class KeyValueEngine(Protocol):
     def __len__(self) -> int: ...
 
 
-class WindowEngine(Protocol):
+def expired_until(latest: int, retention_ms: int, kept: tuple[int, int]) -> int:
+    """The highest time that has expired. `kept` has the arguments of `keep_from`."""
+    return max(min(latest - retention_ms, kept[0] - 1), latest - retention_ms - kept[1], -(1 << 63))
+
+
+class _Expiring(Protocol):
+    def keep_from(self, first: int, limit_ms: int) -> None:
+        """Keep the rows from this time on for up to `limit_ms` beyond the retention."""
+
+
+class WindowEngine(_Expiring, Protocol):
     """Values by (key, window start). A window expires once it starts `retention_ms` before the latest start."""
 
     def get(self, key: bytes, start: int) -> bytes | None: ...
@@ -48,7 +58,7 @@ class WindowEngine(Protocol):
         """(start, key, value) for all windows that start from `first` to `last` inclusive, by start and key."""
 
 
-class SessionEngine(Protocol):
+class SessionEngine(_Expiring, Protocol):
     """Values by (key, start, end). A session expires once it ends `retention_ms` before the latest end."""
 
     def get(self, key: bytes, start: int, end: int) -> bytes | None: ...

@@ -6,7 +6,7 @@ from bisect import bisect_left, bisect_right, insort
 from collections.abc import Iterable, Iterator
 from typing import Final
 
-from ottla.streams.stores.engine import LATEST
+from ottla.streams.stores.engine import LATEST, expired_until
 
 _BEFORE_TIME: Final = -1
 
@@ -59,7 +59,28 @@ class MemoryKeyValues:
         return len(self._values)
 
 
-class MemoryWindows:
+class _Expiring:
+    """Rows that expire `retention_ms` before the highest time seen."""
+
+    __slots__ = ("_expired", "_kept", "_latest", "_retention_ms")
+
+    def __init__(self, retention_ms: int) -> None:
+        self._retention_ms, self._kept = retention_ms, (0, 0)
+        self._latest, self._expired = _BEFORE_TIME, _BEFORE_TIME - retention_ms
+
+    def keep_from(self, first: int, limit_ms: int) -> None:
+        self._kept = first, limit_ms
+        self._advance(self._latest)
+
+    def _advance(self, time: int) -> None:
+        self._latest, self._expired = time, expired_until(time, self._retention_ms, self._kept)
+        self._remove_expired()
+
+    def _remove_expired(self) -> None:
+        raise NotImplementedError
+
+
+class MemoryWindows(_Expiring):
     """Windows by start, with an index of each key's window starts.
 
     Args:
@@ -67,13 +88,12 @@ class MemoryWindows:
         counts_deletes: Whether a delete advances the store's clock. In Kafka this depends on the kind of store.
     """
 
-    __slots__ = ("_by_start", "_counts_deletes", "_duplicates", "_latest", "_retention_ms", "_starts", "_starts_of")
+    __slots__ = ("_by_start", "_counts_deletes", "_duplicates", "_starts", "_starts_of")
 
     def __init__(self, retention_ms: int, *, duplicates: bool = False, counts_deletes: bool = True) -> None:
-        self._retention_ms = retention_ms
+        super().__init__(retention_ms)
         self._duplicates = duplicates
         self._counts_deletes = counts_deletes
-        self._latest = _BEFORE_TIME
         self._starts: list[int] = []
         self._by_start: dict[int, dict[bytes, list[bytes]]] = {}
         self._starts_of: dict[bytes, list[int]] = {}
@@ -82,9 +102,8 @@ class MemoryWindows:
         if value is None and self._duplicates and not self._counts_deletes:
             return
         if start > self._latest:
-            self._latest = start
-            self._remove_expired()
-        if start <= self._latest - self._retention_ms:
+            self._advance(start)
+        if start <= self._expired:
             return
         windows = self._by_start.get(start)
         if value is None:
@@ -137,7 +156,7 @@ class MemoryWindows:
         )
 
     def _remove_expired(self) -> None:
-        keep = bisect_right(self._starts, self._latest - self._retention_ms)
+        keep = bisect_right(self._starts, self._expired)
         if keep:
             for start in self._starts[:keep]:
                 for key in self._by_start.pop(start):
@@ -151,7 +170,7 @@ class MemoryWindows:
             del self._starts_of[key]
 
 
-class MemorySessions:
+class MemorySessions(_Expiring):
     """Sessions by end, with an index of each key's (end, start) pairs.
 
     Args:
@@ -160,21 +179,19 @@ class MemorySessions:
         segment_ms: Remove expired sessions in segments of this length. Until then, `find_ended` still returns them.
     """
 
-    __slots__ = ("_by_end", "_ended_by_key", "_ends", "_latest", "_of_key", "_retention_ms", "_segment_ms")
+    __slots__ = ("_by_end", "_ended_by_key", "_ends", "_of_key", "_segment_ms")
 
     def __init__(self, retention_ms: int, *, ended_by_key: bool = False, segment_ms: int = 0) -> None:
-        self._retention_ms = retention_ms
+        super().__init__(retention_ms)
         self._segment_ms = segment_ms
         self._ended_by_key = ended_by_key
-        self._latest = _BEFORE_TIME
         self._ends: list[int] = []
         self._by_end: dict[int, dict[tuple[int, bytes], bytes]] = {}
         self._of_key: dict[bytes, list[tuple[int, int]]] = {}
 
     def put(self, key: bytes, start: int, end: int, value: bytes | None) -> None:
         if end > self._latest:
-            self._latest = end
-            self._remove_expired()
+            self._advance(end)
         if end < self._first_kept():
             return
         sessions = self._by_end.get(end)
@@ -190,11 +207,11 @@ class MemorySessions:
         sessions[start, key] = value
 
     def get(self, key: bytes, start: int, end: int) -> bytes | None:
-        return self._by_end.get(end, {}).get((start, key)) if end > self._latest - self._retention_ms else None
+        return self._by_end.get(end, {}).get((start, key)) if end > self._expired else None
 
     def find(self, key: bytes, earliest_end: int, latest_start: int) -> list[tuple[int, int, bytes]]:
         of_key = self._of_key.get(key, [])
-        earliest_end = max(earliest_end, self._latest - self._retention_ms + 1)
+        earliest_end = max(earliest_end, self._expired + 1)
         return [
             (end, start, self._by_end[end][start, key])
             for end, start in of_key[bisect_left(of_key, (earliest_end, _BEFORE_TIME)) :]
@@ -211,8 +228,8 @@ class MemorySessions:
         return iter(found)
 
     def _first_kept(self) -> int:
-        expired = self._latest - self._retention_ms
-        return max(0, expired) // self._segment_ms * self._segment_ms if self._segment_ms else expired + 1
+        segment_ms = self._segment_ms
+        return max(0, self._expired) // segment_ms * segment_ms if segment_ms else self._expired + 1
 
     def _remove_expired(self) -> None:
         keep = bisect_left(self._ends, self._first_kept())

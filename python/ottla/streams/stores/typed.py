@@ -8,7 +8,7 @@ from typing import Any, Final, Generic, Protocol, TypeVar
 from ottla.streams.records import NO_HEADERS, Headers, SourceRecord, ValueAndTimestamp, VersionedRecord, new_tuple
 from ottla.streams.serdes import Serde
 from ottla.streams.stores.aggregating import Aggregate, Reject, cached_aggregator
-from ottla.streams.stores.cache import Cache, CacheBudget, Entry, without_absent_deletes
+from ottla.streams.stores.cache import Cache, CacheBudget, CacheKey, Entry, without_absent_deletes
 from ottla.streams.stores.changes import ChangeLog, Changes, FlushListener
 from ottla.streams.stores.engine import LATEST, KeyValueEngine, VersionedEngine
 from ottla.streams.stores.expiry import ExpiryIndex
@@ -84,6 +84,10 @@ class CachingStore(Generic[K]):
         """Write cached updates. This may forward records downstream."""
         if self._cache is not None:
             self._cache.flush()
+
+    def is_cached(self, cache_key: CacheKey) -> bool:
+        """Whether the cache holds an update that it has not forwarded yet. For internal use."""
+        return self._cache is not None and cache_key in self._cache.entries
 
     def close(self) -> None:
         """Discard the cache. The task calls this when it closes."""

@@ -34,14 +34,24 @@ _END_AND_START: Final = Struct(">qq")
 class _Windows(CachingStore[K], Generic[K, V]):
     """What window and session stores share. A cache key is (serialized key, start) or (that key, end, start)."""
 
-    __slots__ = ("value_serde",)
+    __slots__ = ("kept_from", "retention_ms", "value_serde")
+
+    _engine: WindowEngine | SessionEngine
 
     _window_bytes = 20
     """The bytes that Kafka adds to a cache key: segment, window start and sequence number."""
 
-    def __init__(self, name: str, key_serde: Serde[K], value_serde: Serde[V], **options: Any) -> None:
+    def __init__(
+        self, name: str, key_serde: Serde[K], value_serde: Serde[V], *, retention_ms: int, **options: Any
+    ) -> None:
         super().__init__(name, key_serde, **options)
-        self.value_serde = value_serde
+        self.value_serde, self.retention_ms = value_serde, retention_ms
+        self.kept_from = -MAX_TIME
+
+    def keep_from(self, first: int, limit_ms: int) -> None:
+        """Keep the rows from this time on for up to `limit_ms` beyond the retention. For internal use."""
+        self.kept_from = first
+        self._engine.keep_from(first, limit_ms)
 
 
 class WindowStore(_Windows[K, V]):
@@ -51,6 +61,8 @@ class WindowStore(_Windows[K, V]):
     """
 
     __slots__ = ("_engine", "_number", "keeps_headers", "size_ms")
+
+    _engine: WindowEngine
 
     def __init__(
         self,
@@ -253,21 +265,15 @@ class SessionStore(_Windows[K, V]):
     Times are in milliseconds since the Unix epoch. If the store is on disk, any method may raise `StorageError`.
     """
 
-    __slots__ = ("_engine", "retention_ms")
+    __slots__ = ("_engine",)
+
+    _engine: SessionEngine
 
     _window_bytes = 24
 
     def __init__(
-        self,
-        name: str,
-        engine: SessionEngine,
-        key_serde: Serde[K],
-        value_serde: Serde[V],
-        *,
-        retention_ms: int,
-        **options: Any,
+        self, name: str, engine: SessionEngine, key_serde: Serde[K], value_serde: Serde[V], **options: Any
     ) -> None:
-        self.retention_ms = retention_ms
         super().__init__(name, key_serde, value_serde, **options)
         self._engine = engine
 
