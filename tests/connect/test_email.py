@@ -47,7 +47,9 @@ def send(server: Mailboxes, values: list[Any], **settings: Any) -> tuple[EmailTa
     task = EmailTask(config, context := Context("c", 0))
     task.start()
     task.put(records_of(values))
-    task.finish([PARTITION])
+    for _ in values:
+        task.finish([PARTITION])
+        task.put([])
     return task, context
 
 

@@ -41,7 +41,7 @@ def test_partitions_are_merged_by_time_in_whichever_order_they_are_read(times: l
     ends = {TopicPartition("t", number): len(part) for number, part in enumerate(times)}
     positions = dict.fromkeys(ends, 0)
     while merge.held() or positions != ends:
-        readable = [p for p in ends if positions[p] < ends[p] and p not in merge.full(3)]
+        readable = [p for p in ends if positions[p] < ends[p] and p not in merge.full(3, 1)]
         for p in random.sample(readable, min(1, len(readable))):
             place = {"topic": "t", "original_topic": "t", "original_partition": p.partition, "offset": positions[p]}
             merge.add([SinkRecord(value=times[p.partition][positions[p]], **place)])

@@ -36,7 +36,7 @@ def record(offset: int = 7, age_ms: int = 0, topic: str = "t", partition: int = 
 def test_an_action_has_a_head_and_a_document() -> None:
     made = action(record(), "index", "t", "k", {"n": "a\nb"}, 7).with_version(8)
     head, body = map(json.loads, made.lines.splitlines())
-    assert head == {"index": {"_index": "t", "_id": "k", "version": 8, "version_type": "external_gte"}}
+    assert head == {"index": {"_index": "t", "_id": "k", "version": 8, "version_type": "external"}}
     assert body == {"n": "a\nb"}
     with pytest.raises(DataError):
         action(record(), "index", "t", "k", {"n": "\ud800"})
@@ -113,9 +113,22 @@ def test_which_record_of_a_key_wins(first: SinkRecord, second: SinkRecord, secon
     stored = Versions().of(first, {"t": "A"}, NOW_MS)
     versions.on_opened([TopicPartition("t", 0), TopicPartition("t", 1)])
     version = versions.of(second, ids, NOW_MS)
-    if version < stored:
+    if version <= stored:
         version = versions.override(second, version, stored, ids) or 0
-    assert (version >= stored) == wins
+    assert (version > stored) == wins
+
+
+def test_each_record_of_a_partition_raises_the_version_whatever_its_timestamp() -> None:
+    stored, ids = 0, {"t": "A"}
+    for _ in range(2):  # the second task receives the same records again
+        (versions := Versions()).on_opened([TopicPartition("t", 0)])
+        for each in (record(offset, age_ms) for offset, age_ms in enumerate([50, 50, 50, 49, 90, 48, 48])):
+            if (version := versions.of(each, ids, NOW_MS)) <= stored:
+                version = versions.override(each, version, stored, ids) or 0
+            assert version > stored
+            stored = version
+    moved = record(0, 80, partition=1)
+    assert versions.override(moved, versions.of(moved, ids, NOW_MS), stored, ids) is None
 
 
 def test_an_update_keeps_the_fields_that_newer_updates_have_not_set() -> None:

@@ -23,7 +23,7 @@ from ottla.connect.connectors.http_sink import HttpSinkConfig, HttpSinkTask
 from ottla.connect.connectors.monitoring.otlp import OpenTelemetryConfig, OpenTelemetryTask
 from ottla.connect.connectors.monitoring.prometheus import PrometheusConfig, PrometheusTask
 from ottla.connect.runtime.sink import Context
-from tests.kit.sinks import PARTITION, records_of
+from tests.kit.sinks import PARTITION, delivery_of, records_of
 
 
 def test_http_resumes_at_the_failed_batch_and_finds_the_rejected_record() -> None:
@@ -39,9 +39,10 @@ def test_http_resumes_at_the_failed_batch_and_finds_the_rejected_record() -> Non
     async def main() -> None:
         await task.start()
         task._client = httpx.AsyncClient(transport=httpx.MockTransport(answer))
+        delivery = delivery_of(task, records_of(range(6)))
         with pytest.raises(RetriableError, match=r"^hook responded with 503"):
-            await task.put(records := records_of(range(6)))
-        await task.put(records)
+            await delivery.run()
+        await delivery.run()
 
     task = HttpSinkTask(HttpSinkConfig(url="http://hook/secret", batch_size=2), context := Context("c", 0))
     trio.run(main)
@@ -71,9 +72,11 @@ def test_email_resumes_at_the_failed_mail_and_keeps_its_rate(monkeypatch: pytest
     task = EmailTask(EmailConfig(host="h", sender="a@b", to=("c@d",), max_per_minute=3), Context("c", 0))
     task.start()
     records = records_of(range(6))
-    task.put(records[:5])
+    task.put(records[:4])
+    task.put([])
     with pytest.raises(RetriableError):
-        task.put(records[5:])
+        task.put(records[4:5])
+    task.put(records[4:5])
     task.put(records[5:])
     task.put([])
     bodies = [call.args[0].get_content().split() for call in server.send_message.call_args_list]
@@ -86,7 +89,7 @@ def test_http_does_not_blame_the_records_for_an_error_of_the_server(status: int,
         await task.start()
         task._client = httpx.AsyncClient(transport=httpx.MockTransport(lambda _: httpx.Response(status)))
         with pytest.raises(ConnectError, match="check url"):
-            await task.put(records_of(range(4)))
+            await delivery_of(task, records_of(range(4))).run()
 
     task = HttpSinkTask(HttpSinkConfig(url="http://hook", batch_size=batch_size), context := Context("c", 0))
     trio.run(main)
@@ -138,7 +141,7 @@ def test_opentelemetry_blames_a_record_only_if_an_empty_request_succeeds(rejects
         await task.start()
         task._client = httpx.AsyncClient(transport=httpx.MockTransport(respond))
         with pytest.raises(ConnectError, match="even without records") if rejects_all else nullcontext():
-            await task.put(records_of(range(2)))
+            await delivery_of(task, records_of(range(2))).run()
 
     task = OpenTelemetryTask(OpenTelemetryConfig(url="http://collector"), context := Context("c", 0))
     trio.run(main)
@@ -157,7 +160,7 @@ def test_opentelemetry_commits_no_dropped_record_unless_told_to(
         response = httpx.Response(200, json={"partialSuccess": {"rejectedLogRecords": dropped, "errorMessage": "old"}})
         task._client = httpx.AsyncClient(transport=httpx.MockTransport(lambda _: response))
         with pytest.raises(ConnectError, match="dropped 1 items") if rejected is None else nullcontext():
-            await task.put(records_of(range(2)))
+            await delivery_of(task, records_of(range(2))).run()
 
     config = OpenTelemetryConfig(url="http://collector", batch_size=batch_size, on_data_loss=on_data_loss)
     task = OpenTelemetryTask(config, context := Context("c", 0))
@@ -165,7 +168,7 @@ def test_opentelemetry_commits_no_dropped_record_unless_told_to(
     assert (len(context.reported), "old" in caplog.text) == (rejected or 0, rejected == 0)
 
 
-def test_http_defers_the_rest_of_a_slow_put_and_still_finds_a_rejected_record() -> None:
+def test_a_rejected_record_stays_uncommitted_until_the_server_accepts_another() -> None:
     taken = []
 
     def respond(request: httpx.Request) -> httpx.Response:
@@ -176,15 +179,39 @@ def test_http_defers_the_rest_of_a_slow_put_and_still_finds_a_rejected_record() 
     async def main() -> None:
         await task.start()
         task._client = httpx.AsyncClient(transport=httpx.MockTransport(respond))
-        context.defer_at, context.deferred = 0, records_of(range(9))
-        while context.deferred:
-            left.append(len(context.deferred))
-            await task.put(context.deferred)
+        delivery = delivery_of(task, records_of(range(9)))
+        while not delivery.is_done:
+            await delivery.step()
+            left.append(delivery.unwritten().get(PARTITION))
 
-    left: list[int] = []
+    left: list[int | None] = []
     task = HttpSinkTask(HttpSinkConfig(url="http://hook", batch_size=4), context := Context("c", 0))
     trio.run(main)
-    assert (taken, left, [record.value for record, _ in context.reported]) == ([*range(1, 9)], [9, 7, 3], [0])
+    assert (taken, [record.value for record, _ in context.reported]) == ([*range(1, 9)], [0])
+    assert left == [0, 0, 0, 2, 4, 8, None]
+
+
+@pytest.mark.parametrize(
+    ("status", "text", "outcome"),
+    [(500, "HTTP Status Code 413", None), (500, "Code 401", "forbids a retry"), (501, "", "forbids"), (503, "", "503")],
+)
+def test_opentelemetry_splits_at_a_server_error_and_blames_only_a_size(status: int, text: str, outcome: str) -> None:
+    sizes = []
+
+    def respond(request: httpx.Request) -> httpx.Response:
+        sizes.append(request.content.count(b"timeUnixNano"))
+        return httpx.Response(status, text=text) if b"large" in request.content else httpx.Response(200)
+
+    async def main() -> None:
+        await task.start()
+        task._client = httpx.AsyncClient(transport=httpx.MockTransport(respond))
+        with pytest.raises(ConnectError, match=outcome) if outcome else nullcontext() as raised:
+            await delivery_of(task, records_of(["a", "large"])).run()
+        assert (raised is not None and raised.type is RetriableError) == (status == 503)
+
+    task = OpenTelemetryTask(OpenTelemetryConfig(url="http://collector"), context := Context("c", 0))
+    trio.run(main)
+    assert (sizes[:3], len(context.reported)) == ([2] if status == 503 else [2, 1, 1], outcome is None)
 
 
 class UnreadableBody(httpx.AsyncByteStream):

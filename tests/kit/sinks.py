@@ -13,6 +13,8 @@ from avro.io import DatumReader
 
 from ottla.client import ProducerRecord
 from ottla.connect import api
+from ottla.connect.runtime.calls import Calls
+from ottla.connect.runtime.delivery import Delivery
 
 PARTITION = api.TopicPartition("t", 0)
 _MARK = "__debezium_unavailable_value"
@@ -45,6 +47,11 @@ KEY_CHANGES: dict[str, Callable[[int], dict[str, Any]]] = {
     "'id' changed from number to text": lambda n: {"id": str(n)},
 }
 """The later forms of the key `{"id": n}`, by the error that they cause, if any."""
+
+
+def delivery_of(task: Any, records: Sequence[api.SinkRecord]) -> Delivery:
+    """The runtime's batches for a tolerant connector, without its retries and commits."""
+    return Delivery(task, task.context, records, Calls())
 
 
 def records_of(values: Sequence[Any], schema: api.Schema | None = None) -> list[api.SinkRecord]:

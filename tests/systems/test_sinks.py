@@ -22,7 +22,7 @@ from ottla.client.sync import Admin, Producer
 from ottla.connect.api import ConnectError, Header, SinkRecord, struct
 from ottla.connect.connectors.changes.envelope import NEW_KEY, OLD_KEY
 from ottla.connect.runtime.sink import Context
-from tests.kit.sinks import KEY_CHANGES, LARGE, LARGE_SCHEMAS, OMITTED, PARTITION, records_of, rows_of
+from tests.kit.sinks import KEY_CHANGES, LARGE, LARGE_SCHEMAS, OMITTED, PARTITION, delivery_of, records_of, rows_of
 from tests.systems.pipes import Pipe, connector
 from tests.systems.servers import OpenSearch, Server, free_port
 from tests.systems.targets import Collector, Elasticsearch, Hdfs, MailServer, Minio, Prometheus
@@ -267,7 +267,7 @@ def test_email_logs_in_over_tls(tmp_path: Path) -> None:
         task = made.task_type(made.config, Context("mails", 0))
         task.start()
         task.put(records_of(["two\nlines\ud800"]))
-        task.finish([])
+        task.put([])
 
     server.start()
     try:
@@ -306,7 +306,7 @@ def test_prometheus_rejects_only_the_samples_at_fault(tmp_path: Path, version: i
     async def put(*values: Any) -> list[int]:
         await (task := made.task_type(made.config, context := Context("c", 0))).start()
         try:
-            await task.put(records_of([{"n": n, "at": now_ms + ms, "host": host} for n, ms, host in values]))
+            await delivery_of(task, records_of([{"n": n, "at": now_ms + ms, "host": h} for n, ms, h in values])).run()
         finally:
             await task.stop()
         return [record.offset for record, _ in context.reported]
@@ -366,7 +366,8 @@ def test_opentelemetry_splits_a_batch_that_is_too_large_for_the_collector(tmp_pa
     async def put() -> None:
         await (task := made.task_type(made.config, context)).start()
         try:
-            await task.put(records_of([*["x" * 900_000] * 25, float("nan"), 2**64, "\ud800", b"\xff", None]))
+            values = [*["x" * 900_000] * 25, float("nan"), 2**64, "\ud800", b"\xff", None]
+            await delivery_of(task, records_of(values)).run()
         finally:
             await task.stop()
 

@@ -91,6 +91,14 @@ class DataError(ConnectError):
     """An error in converting or writing a record. `errors.tolerance` decides whether it fails the task."""
 
 
+class BatchRejected(DataError):
+    """Raised by a sink's `put` that has written none of its records, because at least one of them is at fault.
+
+    The runtime calls `put` with smaller batches to find those records, and applies `errors.tolerance` to each. If that
+    is `none`, it commits the records before the first one, and delivers none after it.
+    """
+
+
 @dataclass(slots=True, frozen=True)
 class Header:
     """A record header.
@@ -310,12 +318,17 @@ class SourceTask(Generic[C]):
 class SinkTask(Generic[C]):
     """A task that writes to an external system, like Kafka's `SinkTask`.
 
-    Only `put` is required, provided that the records are durable when it returns. Otherwise override `flush` too.
+    Only `put` is required, provided that the records are durable when it returns: their offsets are then committed at
+    once. Otherwise override `flush` too. A task that has lost its partitions, for example while it was frozen, gets no
+    further call but `stop`.
 
     Attributes:
         config: An instance of the connector's `config_type`.
         context: The interface to the worker.
+        put_records_max: The maximum number of records per `put`, such as those of one request. `None` means a poll.
     """
+
+    put_records_max: int | None = None
 
     def __init__(self, config: C, context: SinkContext) -> None:
         self.config = config
@@ -359,9 +372,18 @@ class SinkTask(Generic[C]):
                 time-based work.
 
         Raises:
+            BatchRejected: Nothing was written, because a record is at fault.
             RetriableError: The call should be retried with the same records. Any other exception fails the task.
         """
         raise NotImplementedError
+
+    def probe(self) -> Awaitable[None] | None:
+        """Check that the target does not reject every request. Called before a record of `BatchRejected` is skipped.
+
+        Raises:
+            BatchRejected: It rejects even a request without records. The task fails unless a later batch succeeds.
+        """
+        return None
 
     def finish(self, partitions: Sequence[TopicPartition]) -> Awaitable[None] | None:
         """Write any records that the task still holds back for these partitions.
@@ -411,7 +433,7 @@ class SinkTask(Generic[C]):
         return None
 
     def stop(self) -> Awaitable[None] | None:
-        """Close connections. Called last, also after a failure."""
+        """Close connections, without writing. Called last, also after a failure or the loss of the partitions."""
         return None
 
 
@@ -499,8 +521,8 @@ class Connector(Generic[C]):
 
 __all__ = [
     "BOOLEAN", "BYTES", "DATE", "DECIMAL", "FLOAT32", "FLOAT64", "INT8", "INT16", "INT32", "INT64", "STRING", "TIME",
-    "TIMESTAMP", "ConfigError", "ConnectError", "ConnectRecord", "Connector", "DataError", "Field", "Guarantee",
-    "Header", "Position", "RetriableError", "Schema", "SchemaType", "Secret", "Setting", "SinkContext", "SinkRecord",
-    "SinkTask", "SourceContext", "SourceRecord", "SourceTask", "SourceValues", "TaskContext", "TopicPartition", "array",
-    "map_of", "optional", "struct",
+    "TIMESTAMP", "BatchRejected", "ConfigError", "ConnectError", "ConnectRecord", "Connector", "DataError", "Field",
+    "Guarantee", "Header", "Position", "RetriableError", "Schema", "SchemaType", "Secret", "Setting", "SinkContext",
+    "SinkRecord", "SinkTask", "SourceContext", "SourceRecord", "SourceTask", "SourceValues", "TaskContext",
+    "TopicPartition", "array", "map_of", "optional", "struct",
 ]  # fmt: skip

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import AsyncExitStack
 from typing import TYPE_CHECKING, Protocol
 
@@ -114,15 +114,22 @@ class SinkContext(TaskContext, Protocol):
             error: The reason for the rejection.
         """
 
-    def defer(self, unwritten: Iterable[SinkRecord]) -> bool:
-        """Offer the unwritten records of a slow `put` back, so that the runtime can commit, poll and stop in between.
+    async def confirm_ownership(self, *, max_age_ms: int = 0) -> None:
+        """Confirm with the group coordinator that this task still owns its partitions, or else cancel the current call.
 
-        Returns:
-            True if the call has taken a second. It must then return, and the next `put` receives these records.
+        The runtime does this before each call that may write, unless it has in the last second. Call it before a
+        task's own retry, or before overwriting what a successor may have written. In a `def` method, call it through
+        `anyio.from_thread.run`.
+
+        Args:
+            max_age_ms: Send no request if the last confirmation is younger than this.
         """
 
     def seek(self, offsets: Mapping[TopicPartition, int]) -> None:
         """Resume consuming from these offsets after the current call returns."""
 
     def request_commit(self) -> None:
-        """Request an offset commit after the current call, so that a crash redelivers fewer records."""
+        """Request a `flush` and an offset commit after the current call, so that a crash redelivers fewer records.
+
+        If `flush` then holds records back, `put` is called again at once, without records.
+        """

@@ -98,13 +98,17 @@ class _Deferred:
 
 
 class EmailTask(SinkTask[EmailConfig]):
-    """A sink task that commits offsets only for e-mails that the server has accepted."""
+    """A sink task that sends one e-mail per call, so that its offsets are committed before the next one is sent."""
+
+    _server: smtplib.SMTP | None = None
+    """The connection, while more e-mails are due."""
 
     def start(self) -> None:
         self._waiting: list[SinkRecord] = []
         self._deferred: list[_Deferred] = []
         self._recipients = [address for _, address in getaddresses([", ".join(self.config.to)])]
         self._since = 0.0
+        self.put_records_max = self._count_max = DIGEST_RECORDS_MAX
         self._sent_at: list[float] = []
         self._connect().quit()  # report a wrong password at startup, not at the first record
 
@@ -136,47 +140,70 @@ class EmailTask(SinkTask[EmailConfig]):
         self._retry_deferred()
         if sum(len(mail.records) for mail in self._deferred) >= DIGEST_RECORDS_MAX:
             raise RetriableError(f"the mail server keeps deferring {', '.join(self._deferred[0].recipients)} (`to`)")
-        is_full = len(self._waiting) >= DIGEST_RECORDS_MAX
-        if is_full or time.monotonic() - self._since >= self.config.digest_interval_ms / 1000:
-            self._send_some()
-        if len(self._waiting) >= DIGEST_RECORDS_MAX:
+        # Records that keep new ones from being consumed are beyond the rate limit, so they go out as a digest.
+        is_blocking = bool(records) and len(self._waiting) >= DIGEST_RECORDS_MAX
+        has_sent = self._is_due() and self._send_next(as_digest=is_blocking)
+        if records and len(self._waiting) >= DIGEST_RECORDS_MAX * (2 if has_sent else 1):
             raise RetriableError(f"{len(self._waiting)} records wait because of max.per.minute")
         if not self._waiting:
             self._since = time.monotonic()
         self._waiting += records
+        if self._is_due():
+            self.context.request_commit()
+        else:
+            self.stop()
 
     def finish(self, partitions: Sequence[TopicPartition]) -> None:
-        self._send_some()
+        # Without a digest interval, no record is held back on purpose, and the partitions' next owner sends the rest.
+        may_report = True
+        while self.config.digest_interval_ms and self._waiting and self._may_send():
+            if not self._send_next(may_report=may_report):
+                break
+            may_report = False
+
+    def stop(self) -> None:
+        if self._server is not None:
+            self._server.close()
+        self._server = None
+
+    def _is_due(self) -> bool:
+        is_old = time.monotonic() - self._since >= self.config.digest_interval_ms / 1000
+        return bool(self._waiting) and (is_old or len(self._waiting) >= DIGEST_RECORDS_MAX) and self._may_send()
 
     def _may_send(self) -> bool:
         now = time.monotonic()
         self._sent_at = [at for at in self._sent_at if now - at < 60]
         return len(self._sent_at) < self.config.max_per_minute
 
-    def _send_some(self) -> None:
-        """Send pending records up to the rate limit. After a RetriableError, sent records are not sent again."""
-        server, count_max = None, DIGEST_RECORDS_MAX
-        try:
-            while self._waiting and self._may_send():
-                # The last e-mail allowed in a minute carries all remaining records.
-                is_last = len(self._sent_at) + 1 >= self.config.max_per_minute
-                records = self._waiting[: count_max if self.config.digest_interval_ms or is_last else 1]
-                server = server or self._connect()
-                try:
-                    if recipients := self._send(server, records, self._recipients):
-                        self._deferred.append(_Deferred(records, recipients, time.monotonic() + 1))
-                    self._sent_at.append(time.monotonic())
-                except DataError as error:
-                    if len(records) > 1:  # retry with a smaller digest: each record may be acceptable on its own
-                        count_max = len(records) // 2
-                        continue
-                    self.context.report(records[0], error)
-                count_max = min(DIGEST_RECORDS_MAX, count_max * 2)
-                del self._waiting[: len(records)]
-                self.context.request_commit()
-        finally:
-            if server is not None:
-                server.close()
+    def _send_next(self, *, as_digest: bool = False, may_report: bool = True) -> bool:
+        """Send one e-mail, or report one record. A report may fail the task, so all before it must be committed.
+
+        Returns:
+            False if the next record is rejected, and may not be reported.
+        """
+        # The last e-mail allowed in a minute carries all remaining records.
+        as_digest |= self.config.digest_interval_ms > 0 or len(self._sent_at) + 1 >= self.config.max_per_minute
+        while True:
+            records = self._waiting[: self._count_max if as_digest else 1]
+            self._server = self._server or self._connect()
+            try:
+                if recipients := self._send(self._server, records, self._recipients):
+                    self._deferred.append(_Deferred(records, recipients, time.monotonic() + 1))
+                self._sent_at.append(time.monotonic())
+            except ConnectError as error:
+                self.stop()
+                if not isinstance(error, DataError):
+                    raise
+                if len(records) > 1:  # retry with a smaller digest: each record may be acceptable on its own
+                    self._count_max = len(records) // 2
+                    continue
+                if not may_report:
+                    return False
+                self.context.report(records[0], error)
+            del self._waiting[: len(records)]
+            self._count_max = min(DIGEST_RECORDS_MAX, self._count_max * 2) if self._waiting else DIGEST_RECORDS_MAX
+            self.context.request_commit()
+            return True
 
     def _retry_deferred(self) -> None:
         """Resend the e-mails that are due. One greylisted or full mailbox must not delay the other recipients."""

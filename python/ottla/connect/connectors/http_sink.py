@@ -6,7 +6,7 @@ import hashlib
 import logging
 import re
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Container, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from email.utils import parsedate_to_datetime
@@ -19,6 +19,7 @@ import httpx
 from ottla._auth.tls import client_context
 from ottla._http.client import async_client
 from ottla.connect.api import (
+    BatchRejected,
     ConfigError,
     ConnectError,
     Connector,
@@ -81,19 +82,20 @@ class HttpConfig:
 C = TypeVar("C", bound=HttpConfig)
 
 
-class Rejected(DataError):
+class Rejected(BatchRejected):
     """A response that blames the content of the request."""
 
 
+class ServerError(ConnectError):
+    """A status from 500 on that must not be retried."""
+
+
 class HttpTask(SinkTask[C]):
-    """A task that sends batches in order. A retried `put` resumes at the batch that failed.
+    """A task that sends one request per `put`."""
 
-    A rejected batch is bisected to find the records at fault, and only those are reported. If the server accepts none
-    of them, and not even an empty batch, the server or a setting is at fault.
-    """
-
-    _batches: list[Sequence[SinkRecord]]
-    """The unsent batches of the current `put`, in reverse order."""
+    retried_statuses: Container[int] = frozenset({408, 423, 425, 429, *range(500, 600)})
+    _needs_probe = False
+    """Whether the server has rejected the last batch, and not the task itself."""
     _has_accepted = False
     """Whether the server has accepted any record."""
     _unread_bodies = 0
@@ -101,10 +103,8 @@ class HttpTask(SinkTask[C]):
     """Whether a web page can be a successful response. A web application or a login proxy sends one for any path."""
 
     async def start(self) -> None:
-        config, self._batches = self.config, []
-        self._rejected: list[tuple[SinkRecord, DataError]] = []
-        self._needs_probe = False
-        self._retry_at = 0.0
+        config, self._retry_at = self.config, 0.0
+        self.put_records_max = config.batch_size
         lines = (
             re.split(r", (?=[^\s,:]+\s*:)", ", ".join(config.headers)) if config.headers else ()
         )  # split only before a header name, because header values may contain commas
@@ -127,46 +127,25 @@ class HttpTask(SinkTask[C]):
         raise NotImplementedError
 
     async def put(self, records: Sequence[SinkRecord]) -> None:
-        size = self.config.batch_size
-        if not self._batches and not self._rejected:
-            self._batches = [records[at : at + size] for at in reversed(range(0, len(records), size))]
-        while self._batches:
-            batch, halves = self._batches[-1], []
-            try:
-                await self.send(batch)
-                self._has_accepted |= any(record.value is not None for record in batch)
-                self._needs_probe = False
-            except DataError as error:
-                self._needs_probe |= isinstance(error, Rejected)
-                if middle := len(batch) // 2:
-                    halves = [batch[middle:], batch[:middle]]
-                else:
-                    self._rejected.append((batch[0], error))
-            self._batches[-1:] = halves
-            self.context.request_commit()
-            # Finish a bisection step first, and let later records show that the server accepts any.
-            may_defer = not halves and (self._has_accepted or size == 1 or not self._needs_probe)
-            if may_defer and self.context.defer(record for rest in reversed(self._batches) for record in rest):
-                self._batches = []
-        if self._needs_probe:
-            try:
-                await self.probe()
-            except Rejected as error:
-                raise ConnectError(f"{error}, even without records: check url, headers and batch.size") from error
-        for record, cause in self._rejected:
-            self.context.report(record, cause)
-        self._rejected, self._needs_probe = [], False
+        if not records:
+            return
+        try:
+            await self.send(records)
+        except DataError as error:
+            self._needs_probe = isinstance(error, Rejected)
+            raise BatchRejected(str(error)) from error
+        self._has_accepted = self._has_accepted or any(record.value is not None for record in records)
 
     async def probe(self) -> None:
-        """Send an empty batch, or raise `Rejected`."""
-        await self.send([])
+        if self._needs_probe:
+            await self.send([])
 
     async def request(self, method: str, url: str, content: bytes, headers: Mapping[str, str]) -> httpx.Response:
         """Send a request and return the successful response.
 
         Raises:
             RetriableError: The server is unreachable or has a transient error.
-            ConnectError: A setting is wrong.
+            ConnectError: A setting is wrong, or the server has an error that is not transient.
             Rejected: The server rejected the content.
         """
         host = urlsplit(url).netloc.rpartition("@")[2]  # the path of a webhook is often its secret
@@ -187,10 +166,12 @@ class HttpTask(SinkTask[C]):
         if response.has_redirect_location:
             raise ConnectError(f"{host} responded with the redirect {response.status_code}: set url to the new address")
         message = f"{host} responded with {response.status_code} {response.text[:500].strip()}"
-        if response.status_code in (408, 423, 425, 429) or response.is_server_error:
+        if response.status_code in self.retried_statuses:
             pause_s = _retry_after_s(response.headers.get("Retry-After", ""))
             self._retry_at = time.monotonic() + min(pause_s, RETRY_AFTER_MAX_S)
             raise RetriableError(message)
+        if response.is_server_error:
+            raise ServerError(message)
         if response.status_code in (401, 403, 407):
             raise ConnectError(f"{message}: check token, or user and password")
         if response.status_code in (400, 409, 413, 422):
@@ -233,7 +214,7 @@ class HttpSinkTask(HttpTask[HttpSinkConfig]):
         # Probe with an empty JSON array, which is possible only in batch mode. A healthy server may reject an empty
         # array, so skip the probe once the server has accepted a record.
         if self.config.batch_size > 1 and not self._has_accepted:
-            await self.send([])
+            await super().probe()
 
     async def send(self, records: Sequence[SinkRecord]) -> None:
         key = ",".join(record_id(record, self.context, "-") for record in records)

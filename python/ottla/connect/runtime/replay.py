@@ -22,6 +22,7 @@ from ottla.connect.pipeline import StageError
 from ottla.connect.runtime import sink
 from ottla.connect.runtime.calls import Calls, is_overridden
 from ottla.connect.runtime.clients import open_admin
+from ottla.connect.runtime.delivery import Delivery
 from ottla.connect.runtime.newer_records import Candidate, apply_newer_records
 from ottla.connect.runtime.parts import Parts
 from ottla.connect.runtime.source import RECORD_ERRORS, send_one
@@ -268,10 +269,11 @@ class _Sink:
         self._context.assignment = frozenset(partitions)
         for (topic, topic_id), alike in groupby(records, lambda r: (r.consumed.topic, r.consumed.topic_id)):
             self._context.known_ids |= {topic: topic_id} if topic_id else {}
-            await calls(task.put, list(alike))
+            await Delivery(task, self._context, list(alike), calls).run()
         await calls(task.finish, partitions)
         while await calls(task.flush):  # the task still holds records back: it is rate-limited or has no `finish`
-            await trio.sleep(sink.POLL_MS / 1000)
+            await trio.sleep(0 if self._context.wants_commit else sink.POLL_MS / 1000)
+            self._context.wants_commit = False
             await calls(task.put, [])
         await calls(task.close, partitions)
         reported, self._context.reported = self._context.reported, []

@@ -29,6 +29,7 @@ from ottla.connect.plugin_versions import version_problem
 from ottla.connect.plugins import UnknownPlugin
 from ottla.connect.runtime.loggers import LEVELS
 from ottla.connect.runtime.operations import VALIDATION_TIMEOUT_S, Operations
+from ottla.connect.runtime.task_run import now_ms
 from ottla.connect.runtime.worker import Worker
 from ottla.connect.secrets import masked, without_provided
 from ottla.connect.settings import HIDDEN
@@ -172,6 +173,21 @@ class Pages:
         return json_response(
             [{"connector": t.connector, "task": t.task} | r.progress.to_dict() for t, r in runs if r.progress]
         )
+
+    async def metrics(self, request: Request) -> Response:
+        """Return the state of this worker's tasks in Prometheus's text format. An Ottla extension."""
+        runs = self._worker.tasks.items()
+        gauges = {
+            "failed": {task: int(run.is_failed) for task, run in runs},
+            "stalled_seconds": {task: (now_ms() - (run.stalled_since_ms or now_ms())) / 1000 for task, run in runs},
+        }
+        lines = []
+        for name, values in gauges.items():
+            lines.append(f"# TYPE ottla_connect_task_{name} gauge")
+            for (connector, number), value in values.items():
+                labels = f'connector={json.dumps(connector, ensure_ascii=False)},task="{number}"'
+                lines.append(f"ottla_connect_task_{name}{{{labels}}} {value}")
+        return Response("\n".join([*lines, ""]), media_type="text/plain; version=0.0.4")
 
     async def converters(self, request: Request) -> Response:
         """Return the worker's converter settings, for `preview` and `replay`. An Ottla extension."""
@@ -407,6 +423,7 @@ def _routes(pages: Pages, forwarding: _Forwarding) -> list[Route]:
         one + "/topics/reset": {"PUT": pages.reset_topics},
         one + "/offsets": {"GET": pages.offsets, "PATCH": pages.alter_offsets, "DELETE": pages.reset_offsets},
         "/converters": {"GET": pages.converters},
+        "/metrics": {"GET": pages.metrics},
         "/progress": {"GET": pages.progress},
         "/connector-plugins": {"GET": pages.plugins},
         "/connector-plugins/{name}/config": {"GET": pages.plugin_config},

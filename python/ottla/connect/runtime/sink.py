@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import logging
-import math
 import time
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from functools import partial
+from itertools import islice
 from typing import Any, Protocol
 
 import trio
@@ -17,35 +17,33 @@ from ottla._schemas.values import EXPANDED_BYTES_MAX
 from ottla.client import Consumer, OffsetAndMetadata, TopicPartition, TopicView
 from ottla.client.lowlevel import check_positions
 from ottla.connect.api import ConnectError, SinkRecord, SinkTask
-from ottla.connect.pipeline import StageError
+from ottla.connect.pipeline import ServiceError, StageError
 from ottla.connect.runtime.calls import Calls, Retries, is_overridden, stop_task, until_available
 from ottla.connect.runtime.clients import open_admin
+from ottla.connect.runtime.delivery import Delivery
 from ottla.connect.runtime.leave_group import leave_group
 from ottla.connect.runtime.parts import Parts
+from ottla.connect.runtime.stall import BROKERS, Stall
 from ottla.connect.runtime.time_merge import TimeMerge
 from ottla.connect.runtime.tolerance import Tolerance
 from ottla.connect.transform.regex import compile_regex
-from ottla.errors import ErrorCode, KafkaError
+from ottla.errors import ErrorCode, KafkaError, NotFoundError
 
 log = logging.getLogger("ottla.connect.sink")
 
 POLL_MS = 200
 RECORDS_MAX = 2_000
 """The default of `max.poll.records`."""
-PUT_S = 1.0
-"""The time after which a `put` may defer its remaining records."""
+PAUSED_POLL_S = 1.0
+"""How often the consumer is polled between the batches of one poll, so that it stays in its group."""
+LEASE_MS = 1_000
+"""How long a task may write after the coordinator has last confirmed its membership. Sessions last longer."""
 TOPICS_REFRESH_S = 5.0
 TOPIC_IDS_REFRESH_S = 1.0
-REBALANCE_ERRORS = frozenset(
-    {
-        ErrorCode.ILLEGAL_GENERATION,
-        ErrorCode.UNKNOWN_MEMBER_ID,
-        ErrorCode.REBALANCE_IN_PROGRESS,
-        ErrorCode.STALE_MEMBER_EPOCH,
-        ErrorCode.FENCED_MEMBER_EPOCH,
-    }
-)
-"""Commit errors caused by a rebalance. The new owner of the partitions resumes from the last commit."""
+STALE_ERRORS = frozenset({ErrorCode.ILLEGAL_GENERATION, ErrorCode.STALE_MEMBER_EPOCH})
+"""Commit errors of an evicted member, and briefly of one that is in a rebalance."""
+EVICTED_ERRORS = STALE_ERRORS | {ErrorCode.UNKNOWN_MEMBER_ID, ErrorCode.FENCED_MEMBER_EPOCH}
+Offsets = Mapping[TopicPartition, OffsetAndMetadata]
 
 
 class Worker(Protocol):
@@ -66,6 +64,11 @@ def positions_of(opened: Mapping[TopicPartition, Position | int] | None) -> dict
     return {partition: Position(at) if isinstance(at, int) else at for partition, at in (opened or {}).items()}
 
 
+def lowest(*offsets: Mapping[TopicPartition, int]) -> dict[TopicPartition, int]:
+    """Return the lowest offset of each partition."""
+    return dict(sorted((pair for each in offsets for pair in each.items()), key=lambda pair: -pair[1]))
+
+
 class Context:
     """The implementation of `ottla.connect.api.SinkContext`."""
 
@@ -76,8 +79,9 @@ class Context:
         self.sought: dict[TopicPartition, int] = {}
         self.assignment: frozenset[TopicPartition] = frozenset()
         self.wants_commit = False
-        self.deferred: list[SinkRecord] = []
-        self.defer_at = math.inf
+        self.stall = Stall()
+        self.confirm: Callable[[int], Awaitable[None]] | None = None
+        """Set by a runner whose consumer is in a group."""
         self.known_ids: dict[str, str] = {}
         self.cluster_id: str | None = None
         self.uses_ids = False
@@ -101,11 +105,9 @@ class Context:
     def report(self, record: SinkRecord, error: Exception) -> None:
         self.reported.append((record, error))
 
-    def defer(self, unwritten: Iterable[SinkRecord]) -> bool:
-        if time.monotonic() < self.defer_at:
-            return False
-        self.deferred = list(unwritten)
-        return True
+    async def confirm_ownership(self, *, max_age_ms: int = 0) -> None:
+        if self.confirm is not None:
+            await self.confirm(max_age_ms)
 
     def seek(self, offsets: Mapping[TopicPartition, int]) -> None:
         self.sought |= offsets
@@ -160,6 +162,12 @@ class SinkRunner:
         self._offsets: dict[TopicPartition, OffsetAndMetadata] = {}
         """The next offset after the records passed to the task, by partition."""
         self._committed: dict[TopicPartition, OffsetAndMetadata] = {}
+        self._safe: dict[TopicPartition, OffsetAndMetadata] = {}
+        """Offsets that may be committed at any time, to confirm the membership."""
+        self._confirmed_at = 0.0
+        """By the wall clock, because the monotonic one may stand still while a machine is suspended."""
+        self._may_hold = False
+        """Whether the task may have records that it has not written."""
         self._holds: dict[TopicPartition, trio.CancelScope] = {}
         self._revoked: set[TopicPartition] = set()
         """Revoked partitions. The rebalance waits until the task has closed them."""
@@ -169,6 +177,7 @@ class SinkRunner:
         self._deleted_ids: set[str] = set()
         """A broker with stale metadata may report these again."""
         self._merge = TimeMerge(task.time_ms_of) if is_overridden(task.time_ms_of) else None
+        context.confirm = self._confirm
 
     def stop(self) -> None:
         """Stop after the current call of `put`."""
@@ -222,6 +231,7 @@ class SinkRunner:
             if sought := {*sought, *await self._open(records), *(positions.keys() - self._holds.keys())}:
                 records = [r for r in records if TopicPartition(r.topic, r.partition) not in sought]
             self._offsets |= {p: at for p, at in positions.items() if p in self._holds and p not in sought}
+            self._note_first_offsets(records)
             await self._put(records)
             await self._close(sorted(self._revoked | (self._holds.keys() - set(self._consumer.assignment()))))
             if self._context.wants_commit or trio.current_time() >= commit_at:
@@ -229,19 +239,30 @@ class SinkRunner:
                 commit_at = trio.current_time() + self._flush_interval_ms / 1000
         await self._close(sorted(self._holds))
 
+    @property
+    def _share_bytes(self) -> int:
+        return EXPANDED_BYTES_MAX // max(1, len(self._holds))
+
+    def _note_first_offsets(self, records: Sequence[Any]) -> None:
+        if records and (new := self._offsets.keys() - self._safe.keys()):
+            firsts = {(record.topic, record.partition): record.offset for record in reversed(records)}
+            self._safe |= {p: OffsetAndMetadata(firsts.get(p, self._offsets[p].offset)) for p in new}
+
     async def _poll(self) -> list[Any]:
+        trouble = self._consumer.trouble  # a missing topic has no backlog
+        self._context.stall.note("fetching", None if isinstance(trouble, NotFoundError) else trouble)
         if not self._subscribed:
             await self._pause(POLL_MS / 1000)
             return []
         if self._merge is None:
             return await self._consumer.poll(POLL_MS)
         self._consumer.resume()
-        if full := self._merge.full(RECORDS_MAX) & set(self._consumer.assignment()):
+        if full := self._merge.full(RECORDS_MAX, self._share_bytes) & set(self._consumer.assignment()):
             self._consumer.pause(*full)
         return await self._consumer.poll(POLL_MS if self._merge.is_waiting else 0)
 
     async def _request(self, request: Callable[[], Awaitable[Any]]) -> Any:
-        return await until_available(request, self._pause_and_poll)
+        return await until_available(partial(self._context.stall.attempt, BROKERS, request), self._pause_and_poll)
 
     def _topic_ids(self) -> tuple[dict[str, str], set[str]]:
         """Return the topic ids in the consumer's metadata, and the topics whose id is not the one that the task has."""
@@ -269,7 +290,10 @@ class SinkRunner:
         if partitions := sorted(p for p in self._holds if p.topic in recreated):
             log.warning("%s was deleted and created again: reading it from the beginning", ", ".join(sorted(recreated)))
             if self._merge is not None and (rest := self._merge.remove(partitions)):
-                await self._call(self._task.put, rest)
+                delivery = self._delivery(rest)
+                while not delivery.is_done:
+                    await delivery.step()
+                    await self._on_reports()
             await self._call(self._task.finish, partitions)
             # Wait until the task has written its buffered records: the deleted topic cannot be read again.
             while (await self._call(self._task.flush) or {}).keys() & partitions:
@@ -280,7 +304,7 @@ class SinkRunner:
         context.cluster_id = network.view.cluster_id
         if partitions:
             self._offsets = {p: at for p, at in self._offsets.items() if p.topic not in recreated}
-            self._committed = {}
+            self._committed, self._safe = {}, {p: at for p, at in self._safe.items() if p.topic not in recreated}
             self._seek(dict.fromkeys(partitions, 0))
             await self._resume(partitions)
         return partitions
@@ -330,7 +354,7 @@ class SinkRunner:
         if not partitions:
             return
         await self._call(self._task.finish, partitions)
-        held = await self._commit()
+        held = lowest(await self._commit(), self._merge.held() if self._merge else {})
         # Seek back to the records that the task still buffers, because the partition may be reassigned to this task
         # immediately.
         self._seek({p: held[p] for p in partitions if p in held})
@@ -339,7 +363,8 @@ class SinkRunner:
         await self._call(self._task.close, partitions)
         for partition in partitions:
             self._holds.pop(partition).cancel()
-            self._offsets.pop(partition, None)
+            for offsets in (self._offsets, self._committed, self._safe):
+                offsets.pop(partition, None)
             self._revoked.discard(partition)
             self._closed.add(partition)
         self._context.assignment = frozenset(self._holds)
@@ -353,25 +378,52 @@ class SinkRunner:
 
     async def _call(self, method: Callable[..., Any], *args: Any) -> Any:
         """Call a task method with retries, then handle the errant records that it reported."""
-        result = await self._retries(partial(self._calls, method, *args), self._pause_and_poll)
+        result = await self._retried(method, *args)
+        await self._on_reports()
+        return result
+
+    async def _retried(self, method: Callable[..., Any], *args: Any) -> Any:
+        if not is_overridden(method):
+            return None
+        self._may_hold |= method == self._task.put and len(args[0]) > 0
+
+        async def attempt() -> Any:
+            if self._may_hold:
+                await self._confirm(LEASE_MS)
+            return await self._context.stall.attempt(method.__name__, partial(self._calls, method, *args))
+
+        return await self._retries(attempt, self._pause_and_poll)
+
+    async def _on_reports(self, unwritten: Mapping[TopicPartition, int] | None = None) -> None:
+        """Handle reported records and seeks. With `unwritten`, all else that is not reported can be flushed."""
         reported, self._context.reported = self._context.reported, []
         name = f"{type(self._task).__module__}.{type(self._task).__qualname__}"
+        if reported and unwritten is not None and not self._tolerance.tolerates_all:
+            self._rewind(lowest(unwritten, *({record.origin: record.offset} for record, _ in reported)))
+            await self._commit_before_failure()
         for rejected, cause in {id(pair[0]): pair for pair in reported}.values():  # a retry may report a record again
             await self._on_error(StageError("TASK_PUT", name, cause), rejected.consumed)
         if sought := self._context.sought:
             self._context.sought = {}
             self._seek(sought)
-        return result
+
+    async def _commit_before_failure(self) -> None:
+        """Write and commit what precedes a failed record, or else each restart would repeat it."""
+        await self._call(self._task.finish, sorted(self._holds))
+        await self._commit()
 
     async def _on_error(self, error: StageError, record: Any) -> None:
-        await self._tolerance.on_error(error, record, self._context.known_ids.get(record.topic))
+        handle = partial(self._tolerance.on_error, error, record, self._context.known_ids.get(record.topic))
+        await self._context.stall.attempt(BROKERS, handle)
 
     async def _put(self, read: Sequence[Any]) -> None:
-        records, poll = [], self._converters.poll
+        records, poll, failure = [], self._converters.poll, None
         poll.begin()
         make = self._process if self._transforms else self._converters.from_kafka
+        # A full merge still takes a partition's share, which it may need to release the other partitions' records.
+        bytes_max = max(EXPANDED_BYTES_MAX - (self._merge.size_bytes if self._merge else 0), self._share_bytes)
         for at, record in enumerate(read):
-            if poll.expanded_bytes > EXPANDED_BYTES_MAX:
+            if poll.expanded_bytes > bytes_max:
                 self._unread(read[at:])
                 break
             try:
@@ -380,13 +432,20 @@ class SinkRunner:
                 try:
                     made = await self._retries.convert(partial(self._process, record), self._pause_and_poll)
                 except StageError as error:
-                    await self._on_error(error, record)
-                    continue
+                    if self._tolerance.tolerates_all and not isinstance(error.error, ServiceError):
+                        await self._on_error(error, record)
+                        continue
+                    self._unread(read[at:])
+                    failure = error, record
+                    break
             if made is not None:
                 records.append(made)
         if self._merge is not None:
             records = await self._merged(self._merge, records, is_idle=not read)
         await self._deliver(records)
+        if failure is not None:
+            await self._commit_before_failure()
+            await self._on_error(*failure)
         if read:
             await self._worker.on_topics({record.topic for record in read})
 
@@ -398,25 +457,40 @@ class SinkRunner:
             if partition in self._consumer.assignment():
                 self._consumer.seek(partition, firsts[partition])
 
+    def _delivery(self, records: Sequence[SinkRecord]) -> Delivery:
+        stops_at_error = not self._tolerance.tolerates_all
+        return Delivery(self._task, self._context, records, self._retried, stops_at_error=stops_at_error)
+
     async def _deliver(self, records: Sequence[SinkRecord]) -> None:
-        """Call `put` until it defers no records. A slow target then costs neither the membership nor the progress."""
-        context = self._context
+        """Put records in batches, and commit after each. A slow target costs neither membership nor progress."""
+        context, delivery, buffers = self._context, self._delivery(records), is_overridden(self._task.flush)
+        poll_at, held, continues = trio.current_time() + PAUSED_POLL_S, None, False
         while True:
-            context.defer_at = time.monotonic() + PUT_S
-            await self._call(self._task.put, records)
-            records, context.deferred, context.defer_at = context.deferred, [], math.inf
-            if not records:
+            if continues:
+                await self._call(self._task.put, [])
+            else:
+                await delivery.step()
+                # The `flush` of a task that has reported a record could store a position after it.
+                await self._on_reports(delivery.unwritten() if delivery.is_rejected or not buffers else None)
+            before, held = held, None
+            if context.wants_commit or (records and not buffers):
+                held = await self._commit(delivery.unwritten())
+            continues = bool(held) and held != before
+            if delivery.is_done and not continues:
                 return
-            unwritten = {record.origin: record.offset for record in reversed(records)}
             if self._stop.is_set() or self._revoked or not self._holds.keys() <= set(self._consumer.assignment()):
-                self._offsets |= {partition: OffsetAndMetadata(offset) for partition, offset in unwritten.items()}
-                self._seek(unwritten)
-                if self._merge is not None:
-                    self._merge.remove(unwritten)
+                self._rewind(delivery.unwritten())
                 return
-            await self._request(partial(self._consumer.network.refresh, self._subscribed))
-            await self._commit(unwritten)
-            await self._poll_paused()
+            if trio.current_time() >= poll_at:
+                await self._request(partial(self._consumer.network.refresh, self._subscribed))
+                await self._poll_paused()
+                poll_at = trio.current_time() + PAUSED_POLL_S
+
+    def _rewind(self, unwritten: Mapping[TopicPartition, int]) -> None:
+        self._offsets |= {partition: OffsetAndMetadata(offset) for partition, offset in unwritten.items()}
+        self._seek(unwritten)
+        if self._merge is not None:
+            self._merge.remove(unwritten)
 
     async def _merged(self, merge: TimeMerge, records: Sequence[SinkRecord], *, is_idle: bool) -> list[SinkRecord]:
         """Return the records that no unread record precedes in time."""
@@ -437,9 +511,14 @@ class SinkRunner:
         while (left := deadline - trio.current_time()) > 0 and not self._stop.is_set():
             await self._poll_paused()
             await self._pause(min(left, 1.0))
-        if self._stop.is_set():  # abandon the call without committing its records
-            self._nursery.cancel_scope.cancel()
-            await trio.lowlevel.checkpoint()
+        if self._stop.is_set():
+            await self._abandon()
+
+    async def _abandon(self) -> None:
+        """End the run without a commit. Unless the worker has stopped the task, it starts it again."""
+        self._nursery.cancel_scope.cancel()
+        await trio.lowlevel.checkpoint()
+        raise ConnectError("the task has lost its partitions")  # in a task's thread, which the scope does not reach
 
     async def _poll_paused(self) -> None:
         """Poll without consuming a record."""
@@ -450,23 +529,46 @@ class SinkRunner:
         finally:
             self._consumer.resume()
 
-    async def _commit(self, deferred: Mapping[TopicPartition, int] | None = None) -> Mapping[TopicPartition, int]:
-        """Commit the offsets of flushed records, and return the offsets that the task holds back or has deferred."""
-        held: Mapping[TopicPartition, int] = {**(deferred or {}), **(await self._call(self._task.flush) or {})}
-        if self._merge is not None:
-            held = {**self._merge.held(), **held}
-        self._context.wants_commit = False
-        offsets = {p: OffsetAndMetadata(held[p]) if p in held else at for p, at in self._offsets.items()}
+    async def _commit(self, unwritten: Mapping[TopicPartition, int] | None = None) -> Mapping[TopicPartition, int]:
+        """Commit the offsets of flushed records, and return the offsets that the task holds back."""
+        held: Mapping[TopicPartition, int] = await self._call(self._task.flush) or {}
+        self._context.wants_commit, self._may_hold = False, bool(held)
+        pending = lowest(held, unwritten or {}, self._merge.held() if self._merge else {})
+        self._safe |= {p: OffsetAndMetadata(pending[p]) if p in pending else at for p, at in self._offsets.items()}
+        if new := {p: at for p, at in self._committable().items() if at.offset > 0 and at != self._committed.get(p)}:
+            try:
+                await self._context.stall.attempt(BROKERS, partial(self._send_offsets, new))
+            except KafkaError as error:
+                if not error.retriable:
+                    raise
+                log.warning("the offset commit failed, so records may be redelivered: %s", error)
+        return held
+
+    def _committable(self) -> Offsets:
         # Offsets are committed by topic name, so those of a deleted topic would skip records of its successor.
         _, recreated = self._topic_ids()
-        offsets = {p: at for p, at in offsets.items() if at.offset > 0 and p.topic not in recreated}
-        if offsets == self._committed:
-            return held
+        exists = self._consumer.network.view.partition_count
+        return {p: at for p, at in self._safe.items() if p.topic not in recreated and exists(p.topic)}
+
+    async def _confirm(self, max_age_ms: int) -> None:
+        """Prove the membership with a commit, because only a current member's commit is accepted."""
+        if not 0 <= time.time() - self._confirmed_at < max_age_ms / 1000:
+            await self._request(lambda: self._send_offsets(dict(islice(self._committable().items(), 1))))
+
+    async def _send_offsets(self, offsets: Offsets, *, is_retry: bool = False) -> None:
+        """Commit offsets. If another task may own the partitions by now, abandon the run."""
+        sent_at = time.time()
         try:
             await self._consumer.commit(offsets)
-            self._committed = offsets
+            self._committed |= offsets
         except KafkaError as error:
-            if error.code not in REBALANCE_ERRORS and not error.retriable:
+            if error.code in STALE_ERRORS and not is_retry:
+                await trio.sleep(POLL_MS / 1000)
+                return await self._send_offsets(offsets, is_retry=True)
+            if error.code in EVICTED_ERRORS:
+                log.warning("the task has lost its partitions, so it drops its records and starts again: %s", error)
+                await self._abandon()
+            if error.code is not ErrorCode.REBALANCE_IN_PROGRESS:  # only a member gets this error
                 raise
-            log.warning("the offset commit failed, so records may be redelivered: %s", error)
-        return held
+        self._confirmed_at = sent_at
+        return None

@@ -52,7 +52,7 @@ class TaskRun:
             task: The task ID.
             make_start: Builds the start message. Called for each start, because secrets may have changed.
             handle: Handles a message from the task, and returns the response if there is one.
-            report: Called with each new state, and with a trace for FAILED.
+            report: Called with each new state, and with a trace for FAILED or for a stalled task.
             scrub: Removes secrets from a trace.
             restarts: The restart policy.
             graceful_timeout_ms: The time after which a stopping process is killed.
@@ -69,6 +69,7 @@ class TaskRun:
         self._process_scope = trio.CancelScope()
         self.ended = trio.Event()
         self.is_failed = False
+        self.stalled_since_ms: int | None = None
 
     async def stop(self) -> None:
         """Stop the process and wait for it to exit. It commits its offsets if it stops within the timeout."""
@@ -145,13 +146,15 @@ class TaskRun:
                         trace, has_ended = message["ended"], True
                     elif "healthy" in message:
                         await self._on_healthy()
+                    elif "stalled" in message:
+                        await self._on_stalled(message["stalled"])
                     elif "progress" in message:
                         self._on_progress(*message["progress"])
                     elif (response := await self._handle(self.task, message)) is not None:
                         await self.send(response)
                 await process.wait()
         finally:
-            self._channel = None
+            self._channel = self.stalled_since_ms = None
             await _end_process(process, channel)
         if self._process_scope.cancelled_caught:
             log.warning("%s did not stop within %d ms and was killed", self.task, self._graceful_timeout_ms)
@@ -167,6 +170,18 @@ class TaskRun:
         if now_ms() >= self._progress_due_ms or done == total:
             self._progress_due_ms = now_ms() + PROGRESS_LOG_INTERVAL_MS
             log.info("%s %s", self.task, progress_text(self.progress.to_dict()))
+
+    async def _on_stalled(self, reason: str | None) -> None:
+        """Show why a running task makes no progress, or with None that it does again."""
+        reason = reason and self._scrub(reason)
+        if reason is None:
+            log.info("%s is no longer stalled", self.task)
+            self.stalled_since_ms = None
+        elif self.stalled_since_ms is None:
+            log.warning("%s: %s", self.task, reason)
+            self.stalled_since_ms = now_ms()
+        if not self.is_failed:
+            await self._report(self.task, State.RUNNING, reason)
 
     async def _on_healthy(self) -> None:
         self._restarts.on_healthy(now_ms())

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import heapq
-from collections import deque
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections import Counter, deque
+from collections.abc import Callable, Collection, Mapping, Sequence
 
 from ottla.connect.api import DataError, SinkRecord, TopicPartition
 
@@ -21,6 +21,7 @@ class TimeMerge:
     def __init__(self, time_ms_of: Callable[[SinkRecord], int]) -> None:
         self._time_ms_of = time_ms_of
         self._queues: dict[TopicPartition, deque[tuple[int, SinkRecord]]] = {}
+        self._sizes: Counter[TopicPartition] = Counter()
         self._is_blocked = False
         self.ends: Mapping[TopicPartition, int] = {}
 
@@ -34,6 +35,11 @@ class TimeMerge:
         """Whether `take` can make progress only after more records have been read."""
         return not self.needs_ends
 
+    @property
+    def size_bytes(self) -> int:
+        """The sum of the buffered records' `expanded_bytes`."""
+        return self._sizes.total()
+
     def add(self, records: Sequence[SinkRecord]) -> None:
         for record in records:
             try:
@@ -41,6 +47,8 @@ class TimeMerge:
             except DataError:  # the task reports this error later
                 time_ms = 0
             self._queues.setdefault(record.origin, deque()).append((time_ms, record))
+            if record.expanded_bytes:
+                self._sizes[record.origin] += record.expanded_bytes
 
     def take(self, positions: Mapping[TopicPartition, int]) -> list[SinkRecord]:
         """Return the records that are due, given the next offset to read in each assigned partition."""
@@ -54,6 +62,7 @@ class TimeMerge:
         while heads:
             partition = heapq.heappop(heads)[1]
             taken.append((queue := self._queues[partition]).popleft()[1])
+            self._sizes[partition] -= taken[-1].expanded_bytes
             if queue:
                 heapq.heappush(heads, (queue[0][0], partition))
                 continue
@@ -62,15 +71,17 @@ class TimeMerge:
                 break
         return taken
 
-    def full(self, count: int) -> set[TopicPartition]:
-        """Return the partitions with at least `count` buffered records, which the caller should pause."""
-        return {partition for partition, queue in self._queues.items() if len(queue) >= count}
+    def full(self, count: int, size_bytes: int) -> set[TopicPartition]:
+        """Return the partitions with `count` buffered records or `size_bytes`, which the caller should pause."""
+        return {p for p, queue in self._queues.items() if len(queue) >= count or self._sizes[p] >= size_bytes}
 
     def held(self) -> dict[TopicPartition, int]:
         """Return the offset of the first buffered record of each partition."""
         return {partition: queue[0][1].offset for partition, queue in self._queues.items()}
 
-    def remove(self, partitions: Iterable[TopicPartition]) -> list[SinkRecord]:
+    def remove(self, partitions: Collection[TopicPartition]) -> list[SinkRecord]:
         """Remove and return the buffered records of these partitions."""
         self._is_blocked = False
+        for partition in partitions:
+            del self._sizes[partition]
         return [record for partition in partitions for _, record in self._queues.pop(partition, ())]

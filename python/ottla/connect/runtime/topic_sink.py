@@ -23,6 +23,7 @@ from ottla.connect.pipeline import Converters, ServiceError, StageError
 from ottla.connect.runtime import sink
 from ottla.connect.runtime.calls import Calls, Retries, stop_task, until_available
 from ottla.connect.runtime.parts import Parts
+from ottla.connect.runtime.stall import BROKERS
 from ottla.connect.runtime.tolerance import Tolerance
 from ottla.errors import ErrorCode, KafkaError
 
@@ -325,10 +326,11 @@ class TopicSinkRunner:
             self._consumer.commit_nowait({partition: at.offset for partition, at in stored.items()})
 
     async def _call(self, method: Callable[..., Any], *args: Any) -> Any:
-        return await self._retries(partial(self._calls, method, *args), self._pause)
+        attempt = partial(self._context.stall.attempt, method.__name__, partial(self._calls, method, *args))
+        return await self._retries(attempt, self._pause)
 
     async def _request(self, request: Callable[[], Awaitable[T]]) -> T:
-        return await until_available(request, self._pause)
+        return await until_available(partial(self._context.stall.attempt, BROKERS, request), self._pause)
 
     async def _pause(self, seconds: float) -> None:
         """Sleep before a retry. A stop abandons the call, without a commit."""

@@ -26,7 +26,7 @@ class State(StrEnum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Status:
-    """The status of a connector or task. `trace` is set only after a failure; its first line is a readable summary."""
+    """The status of a connector or task. The first line of `trace` summarizes a failure, or why a task is stalled."""
 
     state: State
     worker_id: str

@@ -6,7 +6,7 @@ import logging
 import time
 from collections.abc import Hashable, Sequence
 from contextlib import suppress
-from itertools import islice
+from functools import partial
 from typing import Any, Final
 
 from ottla.connect.api import (
@@ -32,7 +32,7 @@ from ottla.connect.connectors.opensearch.bulk import (
 from ottla.connect.connectors.opensearch.cluster import Cluster
 from ottla.connect.connectors.opensearch.config import AivenConfig, ConfluentConfig, OpenSearchConfig
 from ottla.connect.connectors.opensearch.keyed import Earlier, Ids
-from ottla.connect.connectors.opensearch.versions import Versions, first_writer_version, is_same_topic
+from ottla.connect.connectors.opensearch.versions import Versions, first_writer_version, is_same_topic, next_version
 from ottla.connect.connectors.templates import field_of, record_id
 from ottla.connect.connectors.upserts import has_fields, is_moved_away
 
@@ -48,7 +48,8 @@ class OpenSearchTask(SinkTask[OpenSearchConfig]):
     """A task whose `put` returns once the cluster has accepted all records."""
 
     async def start(self) -> None:
-        self._cluster, self._versions = Cluster(self.config), Versions()
+        self._cluster = Cluster(self.config, partial(self.context.confirm_ownership, max_age_ms=1_000))
+        self._versions, self.put_records_max = Versions(), self.config.batch_size
         self._data_streams: set[str] = set()
         self._mapped: dict[str, float] = {}
         """By index with a mapping: the monotonic time of the next check."""
@@ -98,13 +99,6 @@ class OpenSearchTask(SinkTask[OpenSearchConfig]):
         return None
 
     async def put(self, records: Sequence[SinkRecord]) -> None:
-        size = self.config.batch_size
-        for at in range(0, len(records), size):
-            await self._put_batch(records[at : at + size])
-            if self.context.defer(islice(records, at + size, None)):
-                return
-
-    async def _put_batch(self, records: Sequence[SinkRecord]) -> None:
         await self._prepare(records)
         keyed = {topic: self._ids_of(topic) for topic in {record.topic for record in records}}
         with_fields = [ids for topic in {r.topic for r in records if has_fields(r.key)} if (ids := keyed[topic])]
@@ -126,10 +120,10 @@ class OpenSearchTask(SinkTask[OpenSearchConfig]):
         for _ in range(self.config.max_retries + 1):
             if not conflicts:
                 break
+            await self.context.confirm_ownership()  # so no successor has written the documents that conflict
             conflicts = await self._send(self._overrides(conflicts))
         if conflicts:
             raise RetriableError(f"Another writer keeps changing {len(conflicts)} documents: check index.name")
-        self.context.request_commit()
 
     async def _prepare(self, records: Sequence[SinkRecord]) -> None:
         config = self.config
@@ -209,7 +203,7 @@ class OpenSearchTask(SinkTask[OpenSearchConfig]):
     def _after_id_conflict(self, sent: Action, stored: int) -> Action:
         """Return the action that replaces a record's own document, or keeps that of a deleted topic."""
         if is_same_topic(sent.version or 0, stored):
-            return sent.with_version(stored)
+            return sent.with_version(next_version(stored))
         topic = sent.record.original_topic
         self._warn_once(
             sent.index, f"documents of an earlier topic {topic} stay, and new ones get the topic id in their ids"

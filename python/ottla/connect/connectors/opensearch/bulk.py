@@ -146,7 +146,7 @@ class Action:
 def _head(operation: str, index: str, name: str | None, version: int | None) -> bytes:
     target: dict[str, Any] = {"_index": index} if name is None else {"_index": index, "_id": name}
     if version is not None:
-        target |= {"version": version, "version_type": "external_gte"}
+        target |= {"version": version, "version_type": "external"}
     return json.dumps({operation: target}).encode()
 
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from typing import Any, Final
 from urllib.parse import quote
@@ -25,8 +25,8 @@ SEARCHED_IDS_MAX: Final = 2_000
 class Cluster:
     """A client that tries the addresses in turn. It raises `RetriableError`, `ConnectError` or `ConfigError`."""
 
-    def __init__(self, config: OpenSearchConfig) -> None:
-        self._config, self._url = config, 0
+    def __init__(self, config: OpenSearchConfig, before_write: Callable[[], Awaitable[None]]) -> None:
+        self._config, self._url, self._before_write = config, 0, before_write
         credentials = None
         if config.connection_username is not None:
             password = config.connection_password
@@ -68,6 +68,7 @@ class Cluster:
             if attempt:
                 await anyio.sleep(next(delays_ms) / 1000)
             content = b"\n".join([*(sent.lines for sent in batch), b""])
+            await self._before_write()
             try:
                 response = await self._request(
                     "POST", "/_bulk", 413, content=content, headers={"content-type": "application/x-ndjson"}
