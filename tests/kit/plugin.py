@@ -10,6 +10,8 @@ from pathlib import Path
 
 PAGE = (Path(__file__).parents[2] / "docs/testing.md").read_text()
 HEADINGS_AND_CODE = re.findall(r"(?s)^## ([^\n]+)|```python\n(.*?)```", PAGE, re.MULTILINE)
+SINK_EXAMPLE = next(code for _, code in HEADINGS_AND_CODE if "check_sink" in code)
+"""It takes minutes, so its tests select cases."""
 
 
 def examples(*, with_other_clients: bool) -> dict[str, str]:
@@ -17,7 +19,7 @@ def examples(*, with_other_clients: bool) -> dict[str, str]:
     heading, found = "the first one", {}
     for new_heading, code in HEADINGS_AND_CODE:
         heading = new_heading or heading
-        if code and heading.startswith("With ") == with_other_clients:
+        if code not in ("", SINK_EXAMPLE) and heading.startswith("With ") == with_other_clients:
             found[heading] = code
     assert found
     return found

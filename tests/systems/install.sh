@@ -96,6 +96,10 @@ for name in "$@"; do
     postgresql-18) conda postgresql-18 postgresql=18 ;;
     prometheus) package prometheus prometheus ;;
     prometheus-3) unstable prometheus-3 prometheus ;;
+    prometheus-upstream)
+      [ -e "$tools/$name/usr/bin/prometheus" ] ||
+        GOBIN=$tools/$name/usr/bin go install -tags remove_all_sd github.com/prometheus/prometheus/cmd/prometheus@v0.316.0
+      ;;
     redis) package redis-server redis-server ;;
     rsyslog) package rsyslogd rsyslog ;;
     seaweedfs) conda seaweedfs seaweedfs=4.18 ;;

@@ -7,7 +7,7 @@ import mailbox
 import sys
 from email.message import Message
 from pathlib import Path
-from typing import Any
+from typing import Any, Literal
 
 import fsspec
 import httpx
@@ -79,11 +79,12 @@ class Minio(HttpServer):
 class Prometheus(HttpServer):
     health = "/-/ready"
 
-    def __init__(self, directory: Path, *, version: int = 2) -> None:
-        home = install("prometheus" if version == 2 else "prometheus-3")
+    def __init__(self, directory: Path, *, version: int | Literal["upstream"] = 2) -> None:
+        """Only the upstream build has the OTLP receiver, which Debian removes."""
+        home = install("prometheus" if version == 2 else f"prometheus-{version}")
         program = "prometheus" if version == 2 else f"{home}/usr/bin/prometheus"
         options = ["--config.file=/dev/null", "--storage.tsdb.path=data", "--web.enable-remote-write-receiver"]
-        options += ["--web.enable-otlp-receiver"] if version > 2 else []
+        options += ["--web.enable-otlp-receiver"] if version == "upstream" else []
         port = free_port()
         super().__init__(directory, port, [program, *options, f"--web.listen-address=127.0.0.1:{port}"])
         self.settings = {"connector.class": "PrometheusSink", "url": f"{self.url}/api/v1/write"}

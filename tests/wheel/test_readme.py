@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 
+from tests.kit.plugin import SINK_EXAMPLE
 from tests.kit.ports import free_port
 from tests.wheel.environment import ROOT, Environment
 
@@ -23,6 +24,14 @@ def test_the_first_record_is_read_back(installed: Environment) -> None:
 def test_the_asyncio_example_prints_its_record(installed: Environment) -> None:
     installed.write("example.py", ASYNCIO)
     assert installed.run("python -W error example.py") == "0 b'hello from Python'\n"
+
+
+def test_a_custom_sink_can_run_the_contract(installed: Environment) -> None:
+    installed.install("connect", "pytest>=8")
+    installed.write("test_my_sink.py", SINK_EXAMPLE)
+    assert "1 passed" in installed.run(
+        "pytest -q -p no:cacheprovider test_my_sink.py -k kill-all && rm test_my_sink.py"
+    )
 
 
 def test_pytest_finds_the_plugin(installed: Environment) -> None:

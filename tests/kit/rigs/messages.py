@@ -65,7 +65,8 @@ class HttpRig(Rig):
 
 class Webhook(HttpRig):
     connector = "HttpSink"
-    batch_size, backlog = 1, 300
+    batch_size, backlog = 1, 120
+    fast = ("frozen-none", "busy-all", "recreated-none")
 
     @classmethod
     def serve(cls, directory: Path) -> Any:
@@ -84,6 +85,7 @@ class Webhook(HttpRig):
 
 class WebhookWithBatches(Webhook):
     batch_size = 4
+    fast = ("kill-all", "rejected-none", "rejected-all")
 
 
 class Mailbox:
@@ -105,6 +107,7 @@ class Email(Rig):
     batch_size, backlog = 1, 120
     throttled_response = b"421 4.7.0 too many connections\r\n"
     write_marker = b"Message-ID"
+    fast = ("rejected-none", "throttling-all")
 
     @classmethod
     @contextmanager

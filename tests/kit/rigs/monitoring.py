@@ -7,7 +7,7 @@ import shutil
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Any
+from typing import Any, Literal
 
 from ottla.connect.connectors.monitoring.otlp import OpenTelemetrySink
 from ottla.testing.sinks import Item
@@ -17,7 +17,8 @@ from tests.systems import targets
 
 class Prometheus(HttpRig):
     connector = "PrometheusSink"
-    version, batch_size = 2, 4
+    version: int | Literal["upstream"] = 2
+    batch_size = 4
 
     @classmethod
     def serve(cls, directory: Path) -> Any:
@@ -45,8 +46,9 @@ class Prometheus3(Prometheus):
     version = 3
 
 
-class OtlpToPrometheus(Prometheus3):
+class OtlpToPrometheus(Prometheus):
     connector = "OpenTelemetrySink"
+    version = "upstream"
     guarantee = OpenTelemetrySink.guarantees[1]
 
     def settings(self, topic: str, address: str) -> dict[str, Any]:
@@ -90,6 +92,8 @@ class _CollectorStandIn(Receiver):
 
 class CollectorStandIn(Collector):
     """The responses of `Collector`, without a server to install."""
+
+    fast = ("oversized-none", "oversized-all")
 
     @classmethod
     def serve(cls, directory: Path) -> Any:

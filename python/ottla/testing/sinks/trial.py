@@ -78,7 +78,9 @@ class Trial:
         if not declared or rig.guarantee not in (None, *declared):
             self.fail(f"{config['connector.class']} must declare the rig's guarantee in `guarantees`")
         self.guarantee: Guarantee = rig.guarantee or declared[0]
-        self._worker = Worker({"bootstrap.servers": broker.bootstrap_servers})
+        self._worker = Worker(
+            {"bootstrap.servers": broker.bootstrap_servers, "consumer.allow.auto.create.topics": "false"}
+        )
         self._configs = task_configs(config, self._worker.texts)
 
     @property
