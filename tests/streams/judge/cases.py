@@ -17,6 +17,7 @@ from ottla.streams import (
     KTable,
     Materialized,
     SessionWindows,
+    SlidingWindows,
     StreamsBuilder,
     Suppressed,
     TimeWindows,
@@ -32,9 +33,12 @@ DISORDER_MS = 8
 """How far a record may lie before the earlier ones of its topic."""
 ENOUGH_GRACE_MS = 10_000_000
 
+_CUSTOM = serdes.Serde(lambda value: serdes.JSON.serialize(value), serdes.JSON.deserialize)  # noqa: PLW0108
+"""Streams takes other paths for a serde that is not built in."""
+
 Rows: TypeAlias = dict[tuple[str, str], tuple[int, str | None]]
 """(k, w) -> (n, ref)."""
-Windows: TypeAlias = TimeWindows | SessionWindows | None
+Windows: TypeAlias = TimeWindows | SlidingWindows | SessionWindows | None
 
 
 class Input(NamedTuple):
@@ -60,6 +64,7 @@ class Relation:
 class Case:
     seed: int
     topology: Topology
+    settings: dict[str, Any]
     relations: list[Relation]
     observed: list[str]
     """The relations that are written to the topic of their name."""
@@ -67,7 +72,12 @@ class Case:
     inputs: list[Input] = field(default_factory=list)
 
     def describe(self) -> str:
-        text = "\n".join([f"seed {self.seed}", *(f"  {each.name} = {each.text}" for each in self.relations)])
+        text = "\n".join(
+            [
+                f"seed {self.seed}, optimization {self.settings['topology.optimization']}",
+                *(f"  {each.name} = {each.text}" for each in self.relations),
+            ]
+        )
         return re.sub(r" key_serde=None.*?ttl_ms=None,|, logging=True, log_config={}", "", text)
 
 
@@ -104,14 +114,19 @@ def _window_key(key: Any, value: Any) -> str:
 
 class _Drawing:
     def __init__(self, random: Random, prefix: str) -> None:
-        self.random, self.prefix, self.builder = random, prefix, StreamsBuilder()
+        self.random, self.prefix = random, prefix
+        self.settings = {
+            "default.value.serde": random.choice([serdes.JSON, serdes.JSON, _CUSTOM]),
+            "topology.optimization": random.choice(["none", "none", "all"]),
+        }
+        self.builder = StreamsBuilder(self.settings)
         self.relations: list[Relation] = []
         self.tables: list[str] = []
         self.streams: dict[str, Any] = {}
         self._stores = 0
         size = random.choice([20, 50])
-        self._shape = random.choice([(size, size), (size, size), (size, size // 2), None])
-        """The size and advance of all windows, or None for sessions."""
+        self._shape = random.choice([(size, size), (size, size), (size, size // 2), (size, 0), None])
+        """The size and advance of all windows. They slide if the advance is 0, and None stands for sessions."""
 
     def add(self, text: str, table: Any, sql: str, windows: Windows = None, holds_back: str | None = None) -> None:
         self.relations.append(Relation(f"t{len(self.relations)}", text, table, sql, windows, holds_back))
@@ -161,6 +176,11 @@ class _Drawing:
             sql = f"SELECT k, {bounds} w, n FROM ({numbered}) WINDOW session AS (PARTITION BY k, number)"
             return SessionWindows(inactivity_gap_ms=10, grace_ms=grace_ms), sql
         size, advance = self._shape
+        if not advance:
+            starts = f"SELECT k, greatest(time - {size}, 0) AS first FROM ({sql}) UNION SELECT k, time + 1 FROM ({sql})"
+            within = f"({starts}) JOIN ({sql}) USING (k) WHERE time BETWEEN first AND first + {size}"
+            sql = f"SELECT k, first || '-' || (first + {size}) w, n FROM {within}"
+            return SlidingWindows(time_difference_ms=size, grace_ms=grace_ms), sql
         first = f"(time // {advance} - back) * {advance}"
         starts = f"SELECT k, n, {first} AS first FROM ({sql}), range({size // advance}) r(back)"
         sql = f"SELECT k, first || '-' || (first + {size}) w, n FROM ({starts}) WHERE first >= 0"
@@ -222,14 +242,14 @@ class _Drawing:
         self.add(f"{kind} join({left.name}, {right.name}, {store})", table, sql, left.windows)
 
     def foreign_key_join(self) -> None:
-        left, right, store = self.pick(plain=True), self.pick(plain=True), self.store()
+        left, right, store = self.pick(), self.pick(plain=True), self.store()
         if left is None or right is None:
             return
         kind = self.random.choice(["inner", "inner", "left"])
         join: Any = left.table.join if kind == "inner" else left.table.left_join
         table = join(right.table, _joined, materialized=store, foreign_key=lambda value: value["ref"])
         sql = f"SELECT l.k, l.w, {_JOINED} FROM {left.name} l {kind} JOIN {right.name} r ON l.ref = r.k"
-        self.add(f"{kind} foreign-key join({left.name}, {right.name}, {store})", table, sql)
+        self.add(f"{kind} foreign-key join({left.name}, {right.name}, {store})", table, sql, left.windows)
 
     def regroup(self) -> None:
         """An emptied group keeps its zero, so a filter removes it."""
@@ -285,7 +305,7 @@ def draw(seed: int, prefix: str = "", *, records: int = 120) -> Case:
     for each in observed:
         each.table.to_stream(_window_key).to(prefix + each.name, key_serde=serdes.STRING, value_serde=serdes.JSON)
     topics = [*drawing.tables, *drawing.streams]
-    case = Case(seed, drawing.builder.build(), relations, [each.name for each in observed], topics)
+    case = Case(seed, drawing.builder.build(), drawing.settings, relations, [each.name for each in observed], topics)
 
     keys, largest = KEYS[: random.choice([1, 2, 4, 6])], random.choice([2, 9])
     now_ms, deletes = 0, random.choice([0.1, 0.4])

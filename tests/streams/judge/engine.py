@@ -56,7 +56,7 @@ class _Worker:
             opened=False,
         )
         for topic in task.state.changelogs:
-            records = run.logs[topic, partition][positions.get(topic, 0) :]
+            records = run.logs[topic, partition][positions.get(topic, 0) : self.committed.get(topic)]
             if run.random.random() < 0.5:  # compaction
                 last = {record.key: record for record in records}
                 records = [record for record in records if last[record.key] is record]
@@ -90,7 +90,8 @@ class _Worker:
         self.times = task.times()
         if self.database is not None and run.random.random() < 0.3:
             on_disk = [topic for topic, store in task.state.changelogs.items() if store in self.database.stores]
-            self.database.commit({topic: len(run.logs[topic, self.task_id.partition]) for topic in on_disk})
+            ends = {topic: len(run.logs[topic, self.task_id.partition]) for topic in on_disk} | self.committed
+            self.database.commit({topic: ends[topic] for topic in on_disk})
 
     def has_work(self) -> bool:
         logs, partition = self.run.logs, self.task_id.partition
@@ -101,7 +102,8 @@ class _Run:
     def __init__(self, case: Case, directory: Path, undone: frozenset[str]) -> None:
         self.case, self.random = case, Random(-case.seed)
         cache_bytes = self.random.choice([0, 150, 600, 10 << 20, 10 << 20])
-        self.config = replace(StreamsConfig.parse({"statestore.cache.max.bytes": cache_bytes}), _kafka_exact=undone)
+        settings = case.settings | {"statestore.cache.max.bytes": cache_bytes}
+        self.config = replace(StreamsConfig.parse(settings), _kafka_exact=undone)
         self.budget = CacheBudget(cache_bytes)
         self.directory = directory / str(case.seed) if self.random.random() < 0.15 else None
         self.layout = plan_layout(case.topology, self.config, dict.fromkeys(case.topics, PARTITIONS))

@@ -28,8 +28,8 @@ def _case(seed: int) -> Case:
 
 
 def _instance(seed: int, servers: str, state_dir: str) -> None:
-    random = Random(seed)
-    config = {
+    case, random = _case(seed), Random(seed)
+    config = case.settings | {
         "application.id": f"app-{seed}",
         "bootstrap.servers": servers,
         "state.dir": state_dir,
@@ -38,7 +38,7 @@ def _instance(seed: int, servers: str, state_dir: str) -> None:
         "session.timeout.ms": 3_000,
         "num.standby.replicas": random.choice([0, 1]),
     }
-    Streams(_case(seed).topology, config, state_listener=lambda new, _: print(new, flush=True)).run()
+    Streams(case.topology, config, state_listener=lambda new, _: print(new, flush=True)).run()
 
 
 class _Instance:

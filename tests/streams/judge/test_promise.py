@@ -29,11 +29,11 @@ def test_tables_equal_their_queries(first: int, tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("difference", "seed"),
     [
-        ("table-join", 24),
-        ("foreign-key-removal", 20),
-        ("old-aggregate", 3),
-        ("suppressed-old", 92),
-        ("window-expiry", 11),
+        ("table-join", 7),
+        ("foreign-key-removal", 36),
+        ("old-aggregate", 51),
+        ("suppressed-old", 276),
+        ("window-expiry", 3),
     ],
 )
 def test_the_judge_finds_the_wrong_results_of_kafka_streams(difference: str, seed: int, tmp_path: Path) -> None:

@@ -136,7 +136,7 @@ class TableJoin(TableNode):
     def process(self, key: Any, value: Change, timestamp: int, headers: Headers) -> None:
         if key is None or (self.versioned and not value.is_latest):
             self.context.drop(self.name, "null key" if key is None else "not the latest version")
-        elif self.merge.waiting or self.merge.has_shared_input or is_pending(self.other_origins, key):
+        elif self.merge.has_shared_input or self.merge.is_waiting(key) or is_pending(self.other_origins, key):
             self.merge.postpone(self, key, value, timestamp, headers)
         else:
             self.join_change(key, value, timestamp, headers)
@@ -179,7 +179,7 @@ class TableJoin(TableNode):
 class JoinMerge(StoredTable, BufferingNode):
     """Merges the results of both sides, and keeps their waiting changes."""
 
-    __slots__ = ("_changed", "_identify", "_other", "_this", "has_shared_input", "waiting")
+    __slots__ = ("_changed", "_identify", "_other", "_this", "_waiting", "has_shared_input")
 
     def __init__(self, this: TableJoin, other: TableJoin, store_name: str | None) -> None:
         super().__init__(store_name)
@@ -197,7 +197,7 @@ class JoinMerge(StoredTable, BufferingNode):
 
     def open(self, context: TaskContext) -> None:
         super().open(context)
-        self.waiting: dict[Hashable, _Waiting] = {}
+        self._waiting: dict[Hashable, _Waiting] = {}
         self._changed: list[Hashable] = []
         """The waiting keys that have changed since `advance`."""
         is_exact = "table-join" in context.config._kafka_exact
@@ -213,18 +213,19 @@ class JoinMerge(StoredTable, BufferingNode):
         return list(dict.fromkeys([*(each for side in self.parents for each in side.parents[0].origins()), self]))
 
     def is_pending(self, key: Any) -> bool:
-        if self.store_name is not None:
-            return super().is_pending(key)
-        return bool(self.waiting) and self._identify(key) in self.waiting
+        return self.is_waiting(key) if self.store_name is None else super().is_pending(key)
+
+    def is_waiting(self, key: Any) -> bool:
+        return bool(self._waiting) and self._identify(key) in self._waiting
 
     def postpone(self, side: TableJoin, key: Any, change: Change, timestamp: int, headers: Headers) -> None:
         """Add a change to those of its key, and join them unless they have to wait."""
         name, changes = self._identify(key), {side: change}
-        if (before := self.waiting.pop(name, None)) is not None:
+        if (before := self._waiting.pop(name, None)) is not None:
             if side in before.changes:
                 changes[side] = change._replace(old=before.changes[side].old)
             changes, timestamp = before.changes | changes, max(timestamp, before.timestamp)
-        self.waiting[name] = _Waiting(key, changes, timestamp, headers, self.context.source)
+        self._waiting[name] = _Waiting(key, changes, timestamp, headers, self.context.source)
         if self.has_shared_input:
             self._changed.append(name)
         else:
@@ -238,11 +239,11 @@ class JoinMerge(StoredTable, BufferingNode):
                 self._join(name)
 
     def finish(self) -> None:
-        self._changed = list(self.waiting)
+        self._changed = list(self._waiting)
         self.advance()
 
     def _join(self, name: Hashable) -> None:
-        if (waiting := self.waiting.get(name)) is None:
+        if (waiting := self._waiting.get(name)) is None:
             return
         key, changes = waiting.key, waiting.changes
         value: object
@@ -254,7 +255,7 @@ class JoinMerge(StoredTable, BufferingNode):
             if is_pending(side.other_origins, key):
                 return
             step = side.join_change
-        del self.waiting[name]
+        del self._waiting[name]
         self._resume(side, waiting.source, step, key, value, waiting.timestamp, waiting.headers)
 
     def process(self, key: Any, value: Change, timestamp: int, headers: Headers) -> None:
