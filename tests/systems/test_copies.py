@@ -20,7 +20,7 @@ from hypothesis import HealthCheck, Phase, given, settings
 from hypothesis import strategies as st
 
 from ottla.client.sync import Producer
-from ottla.connect.api import TopicPartition
+from ottla.connect.api import ConfigError, DataError, TopicPartition
 from ottla.connect.pipeline import Converters
 from ottla.connect.runtime.sink import Context
 from ottla.testing.broker import BrokerProcess
@@ -88,7 +88,6 @@ class Copy:
             place = {"topic": self.topic, "partition": 0, "offset": 0, "timestamp_ms": 0}
             consumed = (SimpleNamespace(key=p[2], value=p[3], headers=p[5], **place) for p in produced)
             task.put(list(map(converters.from_kafka, consumed)))
-            assert not task.context.reported, [str(error) for _, error in task.context.reported]
 
         try:
             task.start()
@@ -271,22 +270,27 @@ def test_a_key_change_whose_creation_arrives_first(servers: Any) -> None:
         copy.catch_up()
         first, deletion, tombstone, creation = copy.produced
         copy.target.execute("TRUNCATE copy.t, copy.ottla_key_changes")
-        with pytest.raises(AssertionError, match="neither in the record nor in the table"), copy.writing() as put:
+        with pytest.raises(DataError, match="neither in the record nor in the table"), copy.writing() as put:
             put([creation])
         with copy.writing() as put:
             put([first, creation, deletion, tombstone])
         copy.assert_equal(["id", "v"])
 
 
-def test_key_changes_without_a_table_for_notes(servers: Any, caplog: pytest.LogCaptureFixture) -> None:
+def test_key_changes_without_a_table_for_notes(servers: Any) -> None:
     with copying(servers, PostgreSql, PostgreSql, auto_create=False) as copy:
         copy.target.execute("CREATE TABLE copy.t (id INT PRIMARY KEY, v TEXT)")
         copy.run(f"{DEFERRED}; INSERT INTO t VALUES (1, 'a'), (2, 'b')")
         copy.catch_up()
         copy.run("UPDATE t SET id = id + 1")
+        with pytest.raises(ConfigError, match="ottla_key_changes") as raised:
+            copy.catch_up()
+        assert copy.target.execute("TABLE copy.t") == [(1, "a"), (2, "b")]
+        copy.target.execute(str(raised.value).partition("Run ")[2].partition(", or accept")[0])
+        with copy.writing() as put:
+            put(copy.produced[2:])
         copy.catch_up()
         copy.assert_equal(["id", "v"])
-    assert 'CREATE TABLE IF NOT EXISTS "copy"."ottla_key_changes"' in caplog.text
 
 
 def test_one_transaction_changes_more_keys_than_notes_are_kept_in_memory(servers: Any, limits: Limits) -> None:
@@ -295,7 +299,7 @@ def test_one_transaction_changes_more_keys_than_notes_are_kept_in_memory(servers
     The next transaction evicts them, and a restart follows.
     """
     half = limits.lower("connect.connectors.sql_sink.moves._IN_MEMORY_MAX", 3) + 2
-    with copying(servers, PostgreSql, PostgreSql, auto_create=False) as copy:
+    with copying(servers, PostgreSql, PostgreSql, auto_create=False, key_change_notes="memory") as copy:
         copy.source = Source(copy.source.settings, max_batch_size=1_000)
         copy.produced = deque(maxlen=0)  # they would take gigabytes
         copy.target.execute("CREATE TABLE copy.t (id INT PRIMARY KEY, v TEXT)")

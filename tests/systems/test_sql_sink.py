@@ -12,6 +12,7 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
+import trio
 
 from ottla.client.sync import Producer
 from ottla.connect.api import (
@@ -19,6 +20,7 @@ from ottla.connect.api import (
     DECIMAL,
     INT64,
     STRING,
+    BatchRejected,
     ConfigError,
     ConnectError,
     Position,
@@ -30,7 +32,7 @@ from ottla.connect.api import (
 from ottla.connect.connectors.changes.envelope import UNAVAILABLE
 from ottla.connect.connectors.changes.types import named
 from ottla.connect.runtime.sink import Context
-from tests.kit.sinks import LARGE, LARGE_SCHEMAS, OMITTED
+from tests.kit.sinks import LARGE, LARGE_SCHEMAS, OMITTED, delivery_of
 from tests.systems.databases import PostgreSql
 from tests.systems.pipes import Pipe, connector
 from tests.systems.servers import MariaDb, MySql
@@ -76,6 +78,11 @@ def sink(server: Any, **more: Any) -> Iterator[Any]:
         task.stop()
 
 
+def put(task: Any, batch: list[SinkRecord]) -> None:
+    """Deliver records as the runtime does for a tolerant connector."""
+    trio.run(delivery_of(task, batch).run)
+
+
 def records(*pairs: tuple[Any, Any], **more: Any) -> list[SinkRecord]:
     place = {"topic": "t", "original_topic": "t", "original_partition": 0}
     return [SinkRecord(key=key, value=value, offset=n, **place, **more) for n, (key, value) in enumerate(pairs)]
@@ -109,8 +116,8 @@ def test_through_kills(tmp_path: Path, server: Any) -> None:
 
 def test_a_table_is_created_and_follows_its_topic(server: Any) -> None:
     with sink(server) as task:
-        task.put(records(("b", None), ("a", {"n": 1, '5% `"': None}), ("A", {"n": 2}), ("a ", {"n": 3}), ("b", {})))
-        task.put(records(("b", None), ("a", {"n": 4, '5% `"': "😀"}), ("a", {"n": 5, '5% `"': UNAVAILABLE})))
+        put(task, records(("b", None), ("a", {"n": 1, '5% `"': None}), ("A", {"n": 2}), ("a ", {"n": 3}), ("b", {})))
+        put(task, records(("b", None), ("a", {"n": 4, '5% `"': "😀"}), ("a", {"n": 5, '5% `"': UNAVAILABLE})))
     assert server.execute("SELECT * FROM shop.t ORDER BY n") == [("A", 2, None), ("a ", 3, None), ("a", 5, "😀")]
 
 
@@ -119,7 +126,7 @@ def test_envelopes_and_logical_types(server: Any) -> None:
     schema = struct({"after": row, "op": STRING, "source": STRING})
     change = {"after": {"price": Decimal("1.50"), "day": date(2020, 1, 2), "at": 7}, "op": "c", "source": ""}
     with sink(server) as task:
-        task.put(records((1, change), (2, change), (2, change | {"op": "d", "after": None}), value_schema=schema))
+        put(task, records((1, change), (2, change), (2, change | {"op": "d", "after": None}), value_schema=schema))
     assert server.execute("SELECT * FROM shop.t") == [
         (1, Decimal("1.5"), date(2020, 1, 2), datetime(1970, 1, 1, 0, 0, 0, 7))
     ]
@@ -128,13 +135,12 @@ def test_envelopes_and_logical_types(server: Any) -> None:
 def test_poisoned_records_keep_the_position_until_they_are_tolerated(server: Any) -> None:
     values = [{"n": 0}, {"n": "text"}, {"n": 2}, {"n": 2**40}, {"n": 1.5}, {"other": 1}, "text", None, {"n": 8}]
     batch = records(*((None, value) for value in values))
-    with sink(server, **APPEND) as task:
+    with sink(server, **APPEND) as task, pytest.raises(BatchRejected):
         task.put(batch)
     assert logged(server) == []
     with sink(server, **APPEND) as task, sink(server, **APPEND) as zombie:
-        task.put(batch)
+        put(task, batch)
         assert sorted(record.offset for record, _ in task.context.reported) == [1, 3, 4, 5, 6, 7]
-        task.flush()
         zombie.put(batch[:1])
     assert logged(server) == [0, 2, 8]
 
@@ -150,9 +156,47 @@ def test_a_conflict_leaves_nothing_of_its_batch(server: Any) -> None:
     batch = records(*((None, {"n": n}) for n in range(3)))
     with sink(server, **APPEND) as task:
         with pytest.raises(RetriableError):
-            task.put(batch)
-        task.put(batch)
+            put(task, batch)
+        put(task, batch)
     assert logged(server) == [0, 1, 2]
+
+
+def test_a_commit_that_fails_rejects_only_the_record_at_fault(server: Any) -> None:
+    if not isinstance(server, PostgreSql):
+        pytest.skip("only PostgreSQL defers constraints")
+    server.execute("ALTER TABLE shop.log ADD UNIQUE (n) DEFERRABLE INITIALLY DEFERRED")
+    with sink(server, **APPEND) as task:
+        put(task, records(*((None, {"n": n}) for n in (1, 2, 1, 3))))
+        assert [record.offset for record, _ in task.context.reported] == [2]
+    assert (logged(server), server.execute("SELECT next_offset FROM shop.offsets")) == ([1, 2, 3], [(4,)])
+
+
+def test_a_successor_ends_the_transaction_of_a_frozen_task(server: Any) -> None:
+    def confirm_and_freeze() -> None:
+        with sink(server) as successor:
+            successor.put(records((1, {"n": 3})))
+
+    with sink(server) as frozen:
+        frozen.put(records((1, {"n": 1})))
+        frozen._fence._confirm = confirm_and_freeze
+        with pytest.raises(ConnectError):
+            frozen.put(records((1, {"n": 2})))
+    assert server.execute("SELECT * FROM shop.t") == [(1, 3)]
+
+
+def test_a_rows_own_error_is_not_blamed_on_the_database(server: Any) -> None:
+    server.execute("CREATE OR REPLACE VIEW shop.small AS SELECT * FROM shop.log WHERE n < 5 WITH CHECK OPTION")
+    with sink(server, connector_class="JdbcSink", table_name_format="shop.small") as task:
+        put(task, records((None, {"n": 9}), (None, {"n": 1})))
+    server.execute("DROP VIEW shop.small")
+    assert ([record.offset for record, _ in task.context.reported], logged(server)) == ([0], [1])
+    if not isinstance(server, PostgreSql):
+        server.execute("CREATE TABLE shop.t (id VARCHAR(9) CHARACTER SET latin1 PRIMARY KEY, text LONGTEXT)")
+        ((limit,),) = server.execute("SELECT @@max_allowed_packet")
+        with sink(server) as task:
+            put(task, records(("a", {"text": "x" * limit}), ("b", {"text": ""}), ("😀", None)))
+        assert task.context.reported[0][0].offset == 0
+        assert server.execute("SELECT * FROM shop.t") == [("b", "")]
 
 
 def test_a_full_target(server: Any) -> None:
@@ -162,7 +206,7 @@ def test_a_full_target(server: Any) -> None:
     else:
         server.execute("ALTER TABLE shop.log ENGINE=MEMORY MAX_ROWS=1")
     with sink(server, **APPEND) as task, pytest.raises(ConnectError, match="free space"):
-        task.put(records(*[(None, {"n": 1})] * 5000))
+        put(task, records(*[(None, {"n": 1})] * 5000))
     assert server.execute("SELECT next_offset FROM shop.offsets") == [(None,)]
 
 
@@ -178,13 +222,13 @@ def test_a_lost_connection_or_table_is_not_blamed_on_a_record(server: Any) -> No
 
     for n, cause in enumerate((None, "ALTER TABLE shop.t DROP n", "DROP TABLE shop.t")):
         with sink(server) as task:
-            task.put(records((1, {"n": -1})))
+            put(task, records((1, {"n": -1})))
             server.execute(cause) if cause else disconnect()
             with pytest.raises(ConnectError):
-                task.put(records((1, {"n": n})))
+                put(task, records((1, {"n": n})))
             assert not task.context.reported
         with sink(server) as task:
-            task.put(records((1, {"n": n})))
+            put(task, records((1, {"n": n})))
         assert server.execute("SELECT * FROM shop.t") == [(1, n)]
 
 
@@ -198,17 +242,17 @@ def test_bad_settings(server: Any) -> None:
         ({"table_name_format": "shop.log", "pk_fields": "n"}, "needs a primary key on n"),
     ):
         with pytest.raises(ConfigError, match=remedy), sink(server, **more) as task:
-            task.put(records((1, {"n": 1})))
+            put(task, records((1, {"n": 1})))
 
 
 def test_the_stored_offsets_of_a_recreated_topic_are_not_used(server: Any) -> None:
     partition = TopicPartition("t", 0)
     with sink(server, **APPEND) as task:
         task.context.known_ids["t"] = "first"
-        task.put(records((None, {"n": 1}), (None, {"n": 2})))
+        put(task, records((None, {"n": 1}), (None, {"n": 2})))
         assert task.open([partition]) == {partition: Position(2, -1, "first")}
         task.context.known_ids["t"] = "second"
-        task.put(records((None, {"n": 3})))
+        put(task, records((None, {"n": 3})))
         assert task.open([partition]) == {partition: Position(1, -1, "second")}
     assert logged(server) == [1, 2, 3]
 
@@ -219,10 +263,10 @@ def test_the_records_of_a_restored_log_are_not_skipped_as_duplicates(server: Any
         return [record.derive(consumed=SimpleNamespace(leader_epoch=epoch)) for record in made]
 
     with sink(server, **APPEND) as task:
-        task.put(in_epoch(0, 1, 2))
-        task.put(in_epoch(0, 1, 2))
+        put(task, in_epoch(0, 1, 2))
+        put(task, in_epoch(0, 1, 2))
         with pytest.raises(ConnectError, match=r"t-0 was truncated or restored .* next_offset = 0"):
-            task.put(in_epoch(1, 3, 4, 5))
+            put(task, in_epoch(1, 3, 4, 5))
     assert logged(server) == [1, 2]
 
 
@@ -239,9 +283,8 @@ def test_fields_that_cannot_be_columns_reject_only_their_record(server: Any, exi
     bad: list[dict[str, Any]] = [{"ctid": 1, "DB_ROW_ID": 1}, {f"c{number}": 1 for number in range(1700)}]
     bad += [] if isinstance(server, PostgreSql) else [{"x": 1, "X": 2}, {"😀": 1}]
     with sink(server) as task:
-        task.put(records(("a", {"n": 0})) if exists else [])
-        task.put(records(*(("b", value) for value in bad), ("a", {"n": 1})))
-        task.flush()
+        put(task, records(("a", {"n": 0})) if exists else [])
+        put(task, records(*(("b", value) for value in bad), ("a", {"n": 1})))
         assert [record.offset for record, _ in task.context.reported] == list(range(len(bad)))
     assert server.execute("SELECT * FROM shop.t") == [("a", 1)]
 
@@ -249,8 +292,7 @@ def test_fields_that_cannot_be_columns_reject_only_their_record(server: Any, exi
 def test_a_record_cannot_choose_the_schema_of_its_table(server: Any) -> None:
     events = [{"op": "c", "after": {"n": 1}, "source": {"table": name}} for name in ("shop.log", "a\0")]
     with sink(server, table_name_format="${source.table}") as task:
-        task.put(records(*(("a", event) for event in events)))
-        task.flush()
+        put(task, records(*(("a", event) for event in events)))
         assert [record.offset for record, _ in task.context.reported] == [1]
     assert logged(server) == []
     server.execute(f"DROP TABLE {'public' if isinstance(server, PostgreSql) else 'shop'}.shop_log")
@@ -263,8 +305,7 @@ def test_an_upsert_never_changes_the_row_of_another_key(server: Any, more: dict[
     server.execute("INSERT INTO shop.t VALUES ('x', 1, 'ann', 1)")
     batch = [({"a": "x", "b": b}, {"nick": nick, **more}) for b, nick in ((2, "bob"), (3, "ann"), (2, "eve"))]
     with sink(server) as task:
-        task.put(records(*batch))
-        task.flush()
+        put(task, records(*batch))
         ((record, error),) = task.context.reported
     assert record.offset == 1
     assert "unique" in str(error)
@@ -277,16 +318,16 @@ def test_a_table_name_is_never_truncated(server: Any) -> None:
         sink(server, table_name_format="shop." + "x" * 64 + "${topic}") as task,
         pytest.raises((ConfigError, ConnectError), match=r"63 bytes|too long|Incorrect table name"),
     ):
-        task.put(records(({"id": 1}, {"n": 1})))
+        put(task, records(({"id": 1}, {"n": 1})))
 
 
 @pytest.mark.parametrize("is_deletion", [False, True])
 @pytest.mark.parametrize("key", [{"key": 1, "b": 1}, {"a": 1, "b": 1, "region": None}, {"a": 1}])
 def test_a_changed_key_changes_no_row(server: Any, key: dict[str, Any], is_deletion: bool) -> None:
     with sink(server) as task:
-        task.put(records(*(({"a": 1, "b": b}, {"n": b}) for b in (1, 2))))
+        put(task, records(*(({"a": 1, "b": b}, {"n": b}) for b in (1, 2))))
         try:
-            task.put(records((key, None if is_deletion else {"n": 3})))
+            put(task, records((key, None if is_deletion else {"n": 3})))
             ((_, error),) = task.context.reported
         except ConfigError as raised:
             error = raised
@@ -296,8 +337,8 @@ def test_a_changed_key_changes_no_row(server: Any, key: dict[str, Any], is_delet
 
 def test_flattened_events_keep_unchanged_values(server: Any) -> None:
     with sink(server) as task:
-        task.put(records((1, LARGE | {"n": 1}), value_schema=struct(LARGE_SCHEMAS)))
+        put(task, records((1, LARGE | {"n": 1}), value_schema=struct(LARGE_SCHEMAS)))
         (before,) = server.execute("SELECT * FROM shop.t")
         for schema in (struct(LARGE_SCHEMAS), None):
-            task.put(records((1, OMITTED | {"n": 2}), value_schema=schema))
+            put(task, records((1, OMITTED | {"n": 2}), value_schema=schema))
     assert server.execute("SELECT * FROM shop.t") == [(*before[:-1], 2)]

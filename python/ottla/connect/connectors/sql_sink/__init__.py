@@ -5,12 +5,17 @@ from __future__ import annotations
 from collections.abc import Hashable, Sequence
 from contextlib import suppress
 from itertools import groupby
+from typing import ClassVar
+
+import trio
 
 from ottla.connect.api import (
+    BatchRejected,
     ConfigError,
     ConnectError,
     Connector,
     DataError,
+    Guarantee,
     Position,
     RetriableError,
     SinkRecord,
@@ -18,6 +23,7 @@ from ottla.connect.api import (
     TopicPartition,
 )
 from ottla.connect.connectors.sql_sink.config import DebeziumJdbcConfig, JdbcConfig, UpsertConfig
+from ottla.connect.connectors.sql_sink.fencing import Fence
 from ottla.connect.connectors.sql_sink.moves import Moves
 from ottla.connect.connectors.sql_sink.rows import Cell, Write, write_of
 from ottla.connect.connectors.sql_sink.target import DuplicateColumn, Target
@@ -37,22 +43,33 @@ class SqlSinkTask(SinkTask[JdbcConfig]):
     def start(self) -> None:
         self._target = Target(self.config)
         self._columns: dict[str, dict[str, ColumnType]] = {}
-        self._moves = Moves(self._target, may_create=self.config.auto_create)
+        self._moves = Moves(
+            self._target, may_create=self.config.auto_create, may_use_memory=self.config.key_change_notes == "memory"
+        )
         self._keys: set[tuple[str, ...]] = set()
         self._with_other_keys: set[str] = set()
         """The tables with several unique indexes."""
-        self._guarded: set[TopicPartition] = set()
-        """The partitions that have a row in `offsets.table`."""
-        self._is_pending = False
+        self._opened: set[TopicPartition] = set()
+        """A replay has opened only its dead-letter topic, so it does not lock out the connector's tasks."""
+        self._fence = Fence(self._target, f"{self.config.url.path} {self.context.connector}", self._confirm_ownership)
+
+    def _confirm_ownership(self) -> None:
+        try:
+            trio.from_thread.check_cancelled()
+        except RuntimeError:  # no runtime has called the task, so it is in no group
+            return
+        trio.from_thread.run(self.context.confirm_ownership)
 
     def stop(self) -> None:
         if hasattr(self, "_target"):
             self._target.close()
 
     def open(self, partitions: Sequence[TopicPartition]) -> dict[TopicPartition, Position] | None:
+        self._opened.update(partitions)
+        with self._fence.transaction(partitions):  # the transaction of a frozen task would also block ALTER TABLE
+            pass
         if not self.config.offsets_table:
             return None
-        self.flush()
         target, row = self._target, self._offset_row(TopicPartition("", 0), Position(0))
         if (columns := target.columns(row.table)) is None:
             target.execute(target.dialect.create(row))
@@ -60,7 +77,6 @@ class SqlSinkTask(SinkTask[JdbcConfig]):
             if columns is not None and target.folded(name) not in columns:
                 target.execute(f"ALTER TABLE {target.dialect.table(row.table)} ADD {target.dialect.column(name, cell)}")
         self._write([self._offset_row(partition, None) for partition in partitions])
-        self._guarded.update(partitions)
         return {partition: stored for partition in partitions if (stored := self._lock_position(partition)).offset}
 
     def remedy(self, partition: TopicPartition, shared_offset: int) -> str:
@@ -105,61 +121,27 @@ class SqlSinkTask(SinkTask[JdbcConfig]):
         return None
 
     def put(self, records: Sequence[SinkRecord]) -> None:
-        self.flush()
         if not records:
             return
-        writes, rejected = [], []
-        for record in records:  # prepare the tables before BEGIN, since MySQL commits at each CREATE and ALTER
-            try:
+        memory, writes = self._moves.memory.copy(), list[tuple[SinkRecord, Write]]()
+        try:
+            for record in records:  # prepare the tables before BEGIN, since MySQL commits at each CREATE and ALTER
                 if (write := write_of(self.config, record)) and self._prepare(write):
                     writes.append((record, write))
-            except DataError as error:
-                rejected.append((record, error))
-        lasts = {at: record for record in records if (at := record.origin) in self._guarded}
-        ends = {at: self.context.position_after(record) for at, record in lasts.items()}
-        self._target.execute("BEGIN")
-        memory = self._moves.memory.copy()
-        try:
-            stored = {partition: self._written_up_to(partition, records) for partition in sorted(ends)}
-            rejected += self._attempt([(r, write) for r, write in writes if r.offset >= stored.get(r.origin, 0)])
-            self._write([self._offset_row(at, end) for at, end in ends.items() if end.offset > stored[at]])
+            lasts = {at: record for record in records if (at := record.origin) in self._opened}
+            ends = {at: self.context.position_after(last) for at, last in lasts.items() if self.config.offsets_table}
+            with self._fence.transaction(lasts):
+                stored = {partition: self._written_up_to(partition, records) for partition in sorted(ends)}
+                self._write([write for record, write in writes if record.offset >= stored.get(record.origin, 0)])
+                self._write([self._offset_row(at, end) for at, end in ends.items() if end.offset > stored[at]])
         except RetriableError:
-            self._target.execute("ROLLBACK")
             self._moves.memory = memory
             raise
-        self._is_pending = True
-        for record, cause in rejected:
-            self.context.report(record, cause)
-        # With rejected records, leave the commit to the next call, which happens only if the errors are tolerated.
-        if not rejected:
-            self.flush()
-
-    def flush(self) -> None:
-        if self._is_pending:
-            try:
-                self._target.execute("COMMIT")
-            except RetriableError as error:  # the records are no longer buffered, so the task must consume them again
-                raise ConnectError(str(error)) from error
-            self._is_pending = False
-
-    def _attempt(self, writes: Sequence[tuple[SinkRecord, Write]]) -> list[tuple[SinkRecord, DataError]]:
-        """Write in order, and return the records that the database rejects, found by bisecting the batch."""
-        self._target.execute("SAVEPOINT batch")
-        memory = self._moves.memory.copy()
-        try:
-            self._write([write for _, write in writes])
         except DataError as error:
-            self._target.execute("ROLLBACK TO SAVEPOINT batch")
-            self._target.execute("RELEASE SAVEPOINT batch")
-            self._moves.memory, half = memory, len(writes) // 2
-            if half:
-                return self._attempt(writes[:half]) + self._attempt(writes[half:])
-            record, write = writes[0]
-            cells = (write.key | write.values).items() if "NUL" in str(error) else ()  # the driver names no column
+            self._moves.memory = memory
+            cells = (writes[0][1].key | writes[0][1].values).items() if len(writes) == 1 and "NUL" in str(error) else ()
             names = [name for name, cell in cells if isinstance(cell.value, str) and "\0" in cell.value]
-            return [(record, DataError(f"{error}, which {', '.join(names)} has") if names else error)]
-        self._target.execute("RELEASE SAVEPOINT batch")
-        return []
+            raise BatchRejected(f"{error}, which {', '.join(names)} has" if names else str(error)) from error
 
     def _write(self, writes: Sequence[Write]) -> None:
         target = self._target
@@ -282,6 +264,11 @@ class JdbcSink(Connector[JdbcConfig]):
 
     config_type = JdbcConfig
     task_type = SqlSinkTask
+    guarantees: ClassVar[tuple[Guarantee, ...]] = (
+        Guarantee("at least once", cannot_prevent="a unique index rejects a repeated row"),
+        Guarantee("last record wins", when="`insert.mode=upsert`"),
+        Guarantee("exactly once", when="`offsets.table`"),
+    )
 
     def validate(self) -> None:
         Target(self.config).close()
@@ -291,6 +278,7 @@ class SqlSink(JdbcSink):
     """Keeps one row for each key of a topic in PostgreSQL, MySQL or MariaDB."""
 
     config_type = UpsertConfig
+    guarantees = (Guarantee("last record wins"), Guarantee("exactly once", when="`offsets.table`"))
 
 
 class DebeziumJdbcSink(JdbcSink):

@@ -54,6 +54,13 @@ class JdbcConfig:
     offsets_table: Annotated[
         str | None, Setting("A table that stores offsets in the same transaction as the rows, for exactly-once writes.")
     ] = None
+    key_change_notes: Annotated[
+        str,
+        Setting(
+            "memory: without the table ottla_key_changes, accept that a restart inside a key change can lose rows.",
+            choices=("table", "memory"),
+        ),
+    ] = "table"
     unavailable_value_placeholder: Annotated[
         str, Setting("The source's placeholder for an unchanged large value. Such a column keeps its value.")
     ] = UNAVAILABLE

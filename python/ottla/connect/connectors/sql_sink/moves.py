@@ -11,7 +11,6 @@ therefore keeps notes in a table, in the same transaction as the rows. They are 
 from __future__ import annotations
 
 import json
-import logging
 import time
 from collections.abc import Sequence
 from contextlib import suppress
@@ -23,8 +22,6 @@ from typing import Any, Final, NamedTuple
 from ottla.connect.api import ConfigError, DataError, RetriableError
 from ottla.connect.connectors.sql_sink.rows import Cell, Move, Write
 from ottla.connect.connectors.sql_sink.target import Target
-
-log = logging.getLogger("ottla.connect.sql")
 
 NOTES_TABLE: Final = "ottla_key_changes"
 _RETENTION_MS: Final = 7 * 86_400_000
@@ -56,8 +53,8 @@ def _row(table: str, name: str, note: Note) -> Write:
 class Moves:
     """The resolution of key changes. Without a table for the notes, `memory` has the last note of each name."""
 
-    def __init__(self, target: Target, *, may_create: bool) -> None:
-        self._target, self._may_create = target, may_create
+    def __init__(self, target: Target, *, may_create: bool, may_use_memory: bool) -> None:
+        self._target, self._may_create, self._may_use_memory = target, may_create, may_use_memory
         self.memory: dict[str, Note] = {}
         """The caller restores this after a rollback."""
         self._transactions: dict[str, Any] = {}
@@ -79,10 +76,13 @@ class Moves:
                         self._exists[row.table] = True
             except DataError as error:  # PostgreSQL fails this way if another task creates the table concurrently
                 raise RetriableError(str(error)) from error
+            if not (self._exists[row.table] or self._may_use_memory):
+                raise ConfigError(
+                    "key.change.notes",
+                    f"a row of {write.table} changes its key, and a restart inside such a change would lose rows. "
+                    f"Run {target.dialect.create(row)}, or accept that risk with key.change.notes=memory",
+                )
             self._tried.add(row.table)
-            if not self._exists[row.table]:
-                text = "a row of %s changes its key. A restart inside such a change can lose data, until you run: %s"
-                log.warning(text, write.table, target.dialect.create(row))
         if self._exists[row.table] and time.monotonic() >= self._expiry_s.get(row.table, 0):
             sql = f"DELETE FROM {target.dialect.table(row.table)} WHERE written_ms < %s"
             target.execute(sql, row.values["written_ms"].value - _RETENTION_MS)

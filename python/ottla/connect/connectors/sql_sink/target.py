@@ -15,8 +15,9 @@ from ottla.connect.connectors.sql_sink.widening import ColumnType, column_type
 from ottla.connect.paths import libpq_login
 
 _BAD_ROW: Final = (
-    *("42804", "42883", "54000", "54011", "P0001"),
-    *(1110, 1117, 1118, 1166, 1292, 1300, 1364, 1644, 3140, 3819, 4025),
+    *("42804", "42883", "44000", "54000", "54001", "54011", "P0001"),
+    *(1110, 1117, 1118, 1166, 1267, 1292, 1300, 1364, 1367, 1369, 1416, 1526, 1644, 1690),
+    *(3140, 3157, 3819, 3854, 3988, 4025),
 )
 """SQLSTATEs and MySQL codes caused by the row that the drivers do not map to DataError or IntegrityError."""
 _CONFLICT: Final = ("40001", "40P01", 1205, 1213)
@@ -31,6 +32,10 @@ _COLUMNS_MAX: Final = (1600, 1017)
 
 class MissingTable(ConnectError):
     """The statement names a table that does not exist."""
+
+
+class Unsupported(ConnectError):
+    """The server lacks a function."""
 
 
 class DuplicateColumn(RetriableError):
@@ -55,6 +60,7 @@ class Target:
             is_mariadb = "mariadb" in self._connection.get_server_info().lower()
             self.dialect = Dialect(True, "utf8mb4_nopad_bin" if is_mariadb else "utf8mb4_0900_bin")
         self._cursor = self._connection.cursor()
+        self._statement_bytes_max = self.execute("SELECT @@max_allowed_packet")[0][0] - 1024 if is_mysql else 0
 
     def close(self) -> None:
         self._connection.close()
@@ -80,6 +86,8 @@ class Target:
                 raise DuplicateColumn(message) from error
             if code in ("42P01", 1146):
                 raise MissingTable(message) from error
+            if code in ("0A000", 1235):
+                raise Unsupported(f"The database at connection.url reported an error: {message}") from error
             if code in _FULL:
                 raise ConnectError(f"The database at connection.url is full; free space there: {message}") from error
             if code in _DENIED:
@@ -98,9 +106,23 @@ class Target:
             self._cursor.execute(sql, parameters)
             return list(self._cursor.fetchall()) if self._cursor.description else []
 
+    def end_transaction(self, *, commits: bool) -> None:
+        """Commit or roll back. A deferred constraint raises `DataError` here."""
+        with self._explained():
+            self._connection.commit() if commits else self._connection.rollback()
+
     def execute_many(self, sql: str, rows: Sequence[Sequence[Any]]) -> None:
         with self._explained():
+            for row in rows if self._statement_bytes_max else ():
+                self._check_size(sql, row)
             self._cursor.executemany(sql, rows)
+
+    def _check_size(self, sql: str, row: Sequence[Any]) -> None:
+        """Reject a row for which MySQL would close the connection. A character takes at most four bytes."""
+        if 4 * sum(len(value) for value in row if type(value) in (str, bytes)) > self._statement_bytes_max:
+            size_bytes = len(self._cursor.mogrify(sql, row).encode(errors="surrogateescape"))
+            if size_bytes > self._statement_bytes_max:
+                raise DataError(f"the row needs {size_bytes} bytes, which exceeds the database's max_allowed_packet")
 
     def columns(self, table: str) -> dict[str, ColumnType] | None:
         """Return the type of each column by `folded` name, or None if the table does not exist."""
