@@ -326,9 +326,11 @@ class SinkTask(Generic[C]):
         config: An instance of the connector's `config_type`.
         context: The interface to the worker.
         put_records_max: The maximum number of records per `put`, such as those of one request. `None` means a poll.
+        stops_at_error: Set by the runtime: whether a rejected record fails the task, as with `errors.tolerance=none`.
     """
 
     put_records_max: int | None = None
+    stops_at_error = False
 
     def __init__(self, config: C, context: SinkContext) -> None:
         self.config = config

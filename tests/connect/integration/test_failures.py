@@ -134,6 +134,17 @@ def test_a_rejected_record_of_any_size_becomes_a_dead_letter(
         worker.rest.ask("DELETE", f"/connectors/{name}")
 
 
+def test_a_file_sink_writes_the_records_before_a_tombstone_that_stops_it(
+    servers: str, worker: ConnectWorker, tmp_path: Path
+) -> None:
+    with Producer(servers) as producer:
+        producer.send_many([("deleted", 0, b"k", value, 0, ()) for value in (b"1", b"2", None, b"3")])
+    put(worker, "strict", connector_class="FilesSink", topics="deleted", directory=tmp_path, format="avro")
+    worker.rest.until("/connectors/strict/status", lambda found: "set behavior.on.null.values=ignore" in str(found))
+    assert [file.name for file in tmp_path.glob("*.avro")] == ["deleted+0+0000000000+0000000001.avro"]
+    worker.rest.ask("DELETE", "/connectors/strict")
+
+
 def test_a_file_sink_under_a_new_name_is_rejected(servers: str, worker: ConnectWorker, tmp_path: Path) -> None:
     with Producer(servers) as producer:
         producer.send("twice", b"1")

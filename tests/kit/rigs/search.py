@@ -46,6 +46,22 @@ class OpenSearchWithoutKeys(OpenSearch):
     more: ClassVar = {"key.ignore": True}
 
 
+class OpenSearchDataStream(OpenSearch):
+    guarantee = OpenSearchSink.guarantees[3]
+    has_tombstones = False
+
+    def settings(self, topic: str, address: str) -> dict[str, Any]:
+        fields = {"mappings": {"properties": {"n": {"type": "long"}, "text": {"type": "keyword"}}}}
+        template = {"index_patterns": [topic], "data_stream": {}, "template": fields}
+        httpx.put(f"{self.server.url}/_index_template/{topic}", json=template, timeout=60).raise_for_status()
+        httpx.put(f"{self.server.url}/_data_stream/{topic}", timeout=60).raise_for_status()
+        return {"connector.class": self.connector, "connection.url": f"http://{address}"}
+
+    def read(self, topic: str) -> list[int]:
+        self.server.get(f"/{topic}/_refresh")
+        return [hit["_source"]["n"] for hit in self.server.get(f"/{topic}/_search?size=10000")["hits"]["hits"]]
+
+
 class Elasticsearch(OpenSearch):
     connector = "io.confluent.connect.elasticsearch.ElasticsearchSinkConnector"
     more: ClassVar = {"behavior.on.null.values": "delete"}

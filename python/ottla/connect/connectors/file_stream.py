@@ -16,6 +16,7 @@ from ottla.connect.api import (
     STRING,
     ConnectError,
     Connector,
+    Guarantee,
     Json,
     Setting,
     SinkRecord,
@@ -157,6 +158,7 @@ class FileStreamSinkTask(SinkTask[FileStreamSinkConfig]):
             raise ConnectError("file is not set, and only `ottla connect run` may write to standard output: set file")
         try:
             self._file = sys.stdout.buffer if path is None else allowed_path(path).open("ab")
+            self._is_regular = path is not None and os.path.isfile(path)
         except OSError as error:
             raise ConnectError(f"{path} cannot be written: {error.strerror}") from error
 
@@ -165,6 +167,8 @@ class FileStreamSinkTask(SinkTask[FileStreamSinkConfig]):
         try:
             self._file.write("\n".join([*lines, ""]).encode(errors="replace"))  # a lone surrogate becomes ?, as in Java
             self._file.flush()  # a reader that follows the file sees the lines at once
+            if records and self._is_regular:  # their offsets are committed next
+                os.fsync(self._file.fileno())
         except OSError as error:
             text = f"file {self.config.file} cannot be written: {error.strerror}; free space there, or set another file"
             raise ConnectError(text) from error
@@ -179,3 +183,6 @@ class FileStreamSink(Connector[FileStreamSinkConfig]):
 
     config_type = FileStreamSinkConfig
     task_type = FileStreamSinkTask
+    guarantees = (
+        Guarantee("at least once", cannot_prevent="a frozen task appends its batch after newer lines", is_fenced=False),
+    )

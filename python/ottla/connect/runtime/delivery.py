@@ -28,12 +28,9 @@ class Delivery:
         context: Reports,
         records: Sequence[SinkRecord],
         call: Callable[..., Awaitable[Any]],
-        *,
-        stops_at_error: bool = False,
     ) -> None:
-        """`call` invokes a method of the task. With `stops_at_error`, a report skips nothing and needs no probe."""
+        """`call` invokes a method of the task."""
         self._task, self._context, self._records, self._call = task, context, records, call
-        self._stops_at_error = stops_at_error
         self._next = 0
         self._ends: list[int] = []
         """The ends of the batches that begin at `_next` or follow it, the nearest last."""
@@ -82,7 +79,7 @@ class Delivery:
             raise ConnectError(f"{self._doubt}, even without records: check url, headers and batch.size")
 
     async def _probe(self) -> None:
-        if self._doubt is None and not self._stops_at_error:
+        if self._doubt is None and not self._task.stops_at_error:  # a report that skips nothing needs no probe
             try:
                 await self._call(self._task.probe)
             except BatchRejected as error:

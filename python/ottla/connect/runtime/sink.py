@@ -177,7 +177,7 @@ class SinkRunner:
         self._deleted_ids: set[str] = set()
         """A broker with stale metadata may report these again."""
         self._merge = TimeMerge(task.time_ms_of) if is_overridden(task.time_ms_of) else None
-        context.confirm = self._confirm
+        context.confirm, task.stops_at_error = self._confirm, not tolerance.tolerates_all
 
     def stop(self) -> None:
         """Stop after the current call of `put`."""
@@ -458,8 +458,7 @@ class SinkRunner:
                 self._consumer.seek(partition, firsts[partition])
 
     def _delivery(self, records: Sequence[SinkRecord]) -> Delivery:
-        stops_at_error = not self._tolerance.tolerates_all
-        return Delivery(self._task, self._context, records, self._retried, stops_at_error=stops_at_error)
+        return Delivery(self._task, self._context, records, self._retried)
 
     async def _deliver(self, records: Sequence[SinkRecord]) -> None:
         """Put records in batches, and commit after each. A slow target costs neither membership nor progress."""

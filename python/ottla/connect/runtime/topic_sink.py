@@ -47,16 +47,15 @@ class TopicSinkTask(SinkTask[C]):
     """A sink task for `TopicSinkRunner`.
 
     `open` receives all partitions of the topic, and returns the stored positions, or none for a new target. `flush`
-    is called when the task requests a commit. It returns no offsets, because it writes all records.
+    is called when the task requests a commit. It returns no offsets, because it writes all records. With
+    `stops_at_error`, `put` must ignore the records after one that it reports.
 
     Attributes:
-        stops_at_error: Whether `put` must ignore the records after one that it reports, because the task will fail.
         is_at_end: Whether each partition was read to its end, as of the last fetch before a `flush`.
         must_reopen: Set by `flush` if it has discarded records. Reading resumes at the offsets that `open` returns.
         postponed: Set by `put` to the records for which it has no space. It receives them again after a `flush`.
     """
 
-    stops_at_error = False
     is_at_end = True
     must_reopen = False
     postponed: Sequence[SinkRecord] = ()

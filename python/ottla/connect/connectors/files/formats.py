@@ -43,16 +43,19 @@ class Encoder:
         self._earlier: dict[str, Type] = {}
         """By topic: the column types of earlier files without a schema."""
 
+    def check(self, record: SinkRecord) -> None:
+        """Raise `DataError` if the format has no row for such a value."""
+        if record.value is None and self._suffix in ("avro", "csv", "parquet"):
+            raise DataError(f"format {self._suffix} cannot hold a tombstone: set behavior.on.null.values=ignore")
+        if self._suffix == "csv" and not isinstance(record.value, dict):
+            raise DataError("format csv needs a value with fields")
+
     def belongs(self, record: SinkRecord, first: SinkRecord) -> bool:
-        """Return whether a record can share a file with another, or raise `DataError` if the format cannot hold it."""
+        """Return whether a record can share a file with another."""
         if self._suffix == "csv":
-            if not isinstance(record.value, dict):
-                raise DataError("format csv needs a value with fields")
             return list(record.value) == list(first.value)
         if self._suffix not in ("avro", "parquet"):
             return True
-        if record.value is None:
-            raise DataError(f"format {self._suffix} cannot hold a tombstone: set behavior.on.null.values=ignore")
         return record.value_schema is first.value_schema or record.value_schema == first.value_schema
 
     def files(self, records: Sequence[SinkRecord], report: Report) -> Iterator[tuple[Sequence[SinkRecord], bytes]]:

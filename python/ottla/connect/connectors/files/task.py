@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from typing import NamedTuple, TypeVar
 from urllib.parse import quote
 
-from ottla.connect.api import ConnectError, DataError, Position, SinkRecord, SinkTask, TopicPartition
+from ottla.connect.api import BatchRejected, ConnectError, DataError, Position, SinkRecord, SinkTask, TopicPartition
 from ottla.connect.connectors.files.commits import Commits, Store, is_first_of_its_name
 from ottla.connect.connectors.files.config import FilesConfig
 from ottla.connect.connectors.files.formats import Encoder
@@ -99,12 +99,26 @@ class FilesTask(SinkTask[C]):
     def put(self, records: Sequence[SinkRecord]) -> None:
         for route in set(map(_route, records)) - self._claimed:
             self._claim(*route)
-        for record in records:
-            self._take(record, record.origin)
+        for record, place in zip(records, list(map(self._place, records)), strict=True):
+            self._take(record, record.origin, place)
         oldest = time.monotonic() - self.config.age_ms / 1000
         self.finish([partition for partition, batch in self._batches.items() if batch.since <= oldest])
 
-    def _take(self, record: SinkRecord, partition: TopicPartition) -> None:
+    def _place(self, record: SinkRecord) -> str | DataError | None:
+        """Return a record's directory, the reason why it has none, or None if it is ignored."""
+        try:
+            if record.value is not None or self.config.behavior_on_null_values.lower() == "write":
+                self._encoder.check(record)
+                return self.config.directory_of(record)
+            if self.config.behavior_on_null_values.lower() == "fail":
+                raise DataError("the record has no value (behavior.on.null.values=fail)")
+        except DataError as error:
+            if self.stops_at_error:  # the runtime then has the records before this one written
+                raise BatchRejected(str(error)) from error
+            return error
+        return None
+
+    def _take(self, record: SinkRecord, partition: TopicPartition, place: str | DataError | None) -> None:
         if record.offset < self._next_offsets[partition]:
             raise ConnectError(
                 f"{partition} is back at offset {record.offset}, and its files reach {self._next_offsets[partition]}: "
@@ -113,13 +127,10 @@ class FilesTask(SinkTask[C]):
         self._next_offsets[partition] = record.offset + 1
         batch = self._batches.get(partition) or self._batches.setdefault(partition, _Batch(record.offset, record))
         batch.last = record
-        try:
-            if record.value is not None or self.config.behavior_on_null_values.lower() == "write":
-                self._add(record, batch.contents.setdefault(self.config.directory_of(record), []))
-            elif self.config.behavior_on_null_values.lower() == "fail":
-                raise DataError("the record has no value (behavior.on.null.values=fail)")
-        except DataError as error:
-            self.context.report(record, error)
+        if isinstance(place, str):
+            self._add(record, batch.contents.setdefault(place, []))
+        elif place is not None:
+            self.context.report(record, place)
         size_bytes = len(record.consumed.value or b"") + record.expanded_bytes
         batch.count, batch.size_bytes = batch.count + 1, batch.size_bytes + size_bytes
         self._size_bytes += size_bytes
@@ -130,7 +141,7 @@ class FilesTask(SinkTask[C]):
 
     def _add(self, record: SinkRecord, contents: list[list[SinkRecord]]) -> None:
         """Add a record to the last file, or start a new file if the record has other columns."""
-        if self._encoder.belongs(record, contents[-1][0] if contents else record) and contents:
+        if contents and self._encoder.belongs(record, contents[-1][0]):
             contents[-1].append(record)
         else:
             contents.append([record])

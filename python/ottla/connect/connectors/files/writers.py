@@ -13,7 +13,7 @@ from contextlib import closing, suppress
 from itertools import islice
 from typing import Final, NamedTuple, TypeVar
 
-from ottla.connect.api import ConfigError, ConnectError, Connector
+from ottla.connect.api import ConfigError, ConnectError, Connector, Guarantee
 from ottla.connect.connectors.files.commits import Store
 from ottla.connect.connectors.files.config import FilesConfig
 from ottla.connect.subscription import Subscription
@@ -73,6 +73,8 @@ def _claims(store: Store, subscription: Subscription) -> Iterator[Claim]:
 
 class FilesConnector(Connector[C]):
     """The base class of the file sinks."""
+
+    guarantees = (Guarantee("exactly once"),)
 
     def open_store(self, timeout_s: int) -> Store:
         """Return the store without writing to it."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 
-from ottla.connect.api import Connector
+from ottla.connect.api import Connector, Guarantee
 from ottla.connect.connectors.iceberg.config import IcebergConfig
 from ottla.connect.connectors.iceberg.task import IcebergTask
 
@@ -14,6 +14,7 @@ class IcebergSink(Connector[IcebergConfig]):
 
     config_type = IcebergConfig
     task_type = IcebergTask
+    guarantees = (Guarantee("exactly once"), Guarantee("last record wins", when="`upsert=true`"))
 
     def task_configs(self, tasks_max: int) -> Sequence[Mapping[str, str]]:
         """Return one task, because a table has one writer."""

@@ -305,6 +305,11 @@ class OpenSearchSink(Connector[OpenSearchConfig]):
             is_fenced=False,
         ),
         Guarantee("exactly once", when="`key.ignore=true`"),
+        Guarantee(
+            "exactly once",
+            when="a data stream",
+            cannot_prevent="a rollover before a timed-out or frozen request arrives repeats that batch",
+        ),
     )
 
 
