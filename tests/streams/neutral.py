@@ -450,6 +450,8 @@ DIFFERENCES = {
     "window-close": "Results on window close",
     "late-session": "Late records of a session",
     "old-aggregate": "The old value of an aggregate, without a cache",
+    "final-once": "Final results of sessions and sliding windows",
+    "late-sliding": "Out-of-order records in sliding windows",
     "unmatched": "Unmatched records in left and outer joins",
     "subscription-hash": "Foreign-key joins with a serde that is not built in",
     "join-edge": "Stream-stream joins without a grace period",

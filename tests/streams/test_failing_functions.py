@@ -1,4 +1,4 @@
-"""Functions that raise or that change their arguments in place, in every kind of aggregation."""
+"""Functions that raise or that change their arguments in place, in every kind of aggregation and stream join."""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ import pytest
 
 from ottla.streams import (
     CountWindows,
+    JoinWindows,
     KStream,
     KTable,
     Materialized,
@@ -101,7 +102,8 @@ def effects(
     build: Callable[[StreamsBuilder, Functions], None], inputs: list[Event], cache_bytes: int, seed: int | None
 ) -> tuple[list[Event], list[Any]]:
     """Process inputs, with random failures if there is a seed. Returns those that passed, and what was written."""
-    builder, functions, draw = StreamsBuilder(), Functions(), random.Random(seed)
+    builder = StreamsBuilder({"topology.optimization": "single.store.self.join"})
+    functions, draw = Functions(), random.Random(seed)
     build(builder, functions)
     failures: list[Exception] = []
     config = {
@@ -143,6 +145,60 @@ def test_a_record_for_which_an_aggregation_raises_has_no_effect(kind: str, windo
         aggregated(builder, kind, WINDOWS[windows], functions).to_stream().to("out", value_serde=serdes.JSON)
 
     check_failures_have_no_effect(build, "ab" if kind == "cogroup" else "a", cache_bytes)
+
+
+@pytest.mark.parametrize("kind", ["join", "self-join", "flat_map", "flat_map_values"])
+def test_a_record_for_which_a_joiner_or_a_generator_raises_has_no_effect(kind: str) -> None:
+    def build(builder: StreamsBuilder, functions: Functions) -> None:
+        source: KStream[Any, Any] = builder.stream("a")
+        if kind == "flat_map":
+            source.flat_map(lambda key, value: (functions.call((key, value)) for _ in range(3))).to("out")
+        elif kind == "flat_map_values":
+            source.flat_map_values(lambda value: (functions.call(value) for _ in range(3))).to("out")
+        else:
+            other = builder.stream("b") if kind == "join" else source
+            source.join(other, functions.reduce, JoinWindows(10, grace_ms=5)).to("out")
+
+    check_failures_have_no_effect(build, "ab" if kind == "join" else "a", 0)
+
+
+def test_a_joiner_that_changes_its_arguments_gets_each_pair_as_it_was_written() -> None:
+    builder = StreamsBuilder()
+    source: KStream[Any, Any] = builder.stream("a").filter(lambda *_: True)
+    source.join(builder.stream("b"), Functions().reduce, JoinWindows(10)).to("out")
+    with TopologyTestDriver(builder.build()) as driver:
+        for topic, value in (("b", 1), ("b", 2), ("a", 3), ("b", 4)):
+            driver.create_input_topic(topic).pipe_input("k", [value])
+        assert driver.create_output_topic("out").read_values_to_list() == [[3, 1], [3, 2], [3, 4]]
+
+
+@pytest.mark.parametrize("kind", ["unmatched", "grace period"])
+def test_a_delayed_record_fails_alone_and_once(kind: str) -> None:
+    builder = StreamsBuilder()
+    source: KStream[Any, Any] = builder.stream("a")
+    if kind == "unmatched":
+        source.left_join(builder.stream("b"), lambda value, _: value + 1, JoinWindows(10)).to("out")
+    else:
+        table: KTable[Any, Any] = builder.table("b", materialized=Materialized(history_retention_ms=1_000))
+        source.left_join(table, lambda value, _: value + 1, grace_ms=10).to("out")
+    config = {"processing.exception.handler": "log-and-continue", "errors.dead.letter.queue.topic.name": "dead"}
+    with TopologyTestDriver(builder.build(), config) as driver:
+        for value, timestamp in ((1, 0), ("text", 1), (2, 2), (3, 100), (4, 200), (5, 300)):
+            driver.pipe_record("a", b"k", serdes.JSON.serialize(value), timestamp, ())
+        assert driver.create_output_topic("out").read_values_to_list() == [2, 3, 4, 5]
+        assert driver.create_output_topic("dead").read_key_values_to_list() == [("k", "text")]
+
+
+@pytest.mark.parametrize("cache_bytes", [0, 1 << 20])
+@pytest.mark.parametrize("windows", WINDOWS)
+def test_a_store_does_not_keep_what_is_too_large_for_its_changelog(windows: str, cache_bytes: int) -> None:
+    builder = StreamsBuilder()
+    aggregated(builder, "aggregate", WINDOWS[windows], Functions()).to_stream().to("out")
+    config = {"statestore.cache.max.bytes": cache_bytes, "production.exception.handler": "log-and-continue"}
+    with TopologyTestDriver(builder.build(), config) as driver:
+        driver._task.collector.record_bytes_max = 200
+        driver.create_input_topic("a").pipe_key_value_list([("k", [1]), ("k", ["x" * 200]), ("k", [2])])
+        assert [1, 2] in driver.create_output_topic("out", serdes.BYTES).read_values_to_list()
 
 
 def test_a_skipped_record_does_not_erase_its_session() -> None:

@@ -21,6 +21,7 @@ DIFFERING = {
     "dead-letters": "g102-1069",
     "default-serdes": "r1-88 g102-1069 g102-3039",
     "failures": "r1-72 r1-218 g1-493 g101-598 g102-636 g102-8008 g102-8067",
+    "final-once": "suppress-sessions-1",
     "foreign-key-removal": "g102-3723",
     "join-edge": "q04",
     "late-session": "q20 q20-memory sessions-no-grace-1 sessions-no-grace-2 g102-2563 g102-5526",

@@ -15,6 +15,10 @@ RECORD_OVERHEAD_BYTES: Final = 92
 _HEADER_OVERHEAD_BYTES: Final = 10
 
 
+class ChangelogTooLarge(SerializationError):
+    """A store has rejected a write whose changelog record is too large. The production handler decides about it."""
+
+
 class OutputRecord(NamedTuple):
     """A serialized record for an output, repartition or changelog topic."""
 

@@ -60,6 +60,8 @@ class TaskContext:
     last_skipped: dict[tuple[str, str], str] = field(default_factory=dict)
     """The place and the error of the last record that a handler skipped, by (node, reason)."""
     commit_requested: bool = False
+    handles_errors: bool = False
+    """Whether each node passes its own errors to a handler, so that they do not reach its parent."""
 
     @property
     def monotonic_ms(self) -> int:

@@ -8,7 +8,7 @@ from typing import Final
 
 from ottla._schemas.pending import RegistryUnavailable
 from ottla.streams.config import ErrorHandler, FailedRecord
-from ottla.streams.core.collector import OutputRecord
+from ottla.streams.core.collector import ChangelogTooLarge, OutputRecord
 from ottla.streams.core.context import TaskContext
 from ottla.streams.errors import KeyIdentityError, StorageError, StreamsError
 from ottla.streams.operators.node import Node
@@ -38,6 +38,8 @@ def should_fail(context: TaskContext, handler: ErrorHandler, node: str, error: E
     """Call the handler for the current record, and write a dead letter if a topic is configured."""
     if isinstance(error, StorageError | RegistryUnavailable | KeyIdentityError):  # the record is not at fault
         return True
+    if isinstance(error, ChangelogTooLarge):
+        handler = context.config.production_handler
     at = context.source
     failed = FailedRecord(node, at.topic, at.partition, at.offset, context.timestamp, at.headers, at.key, at.value)
     verdict = handler(failed, error)
@@ -45,7 +47,9 @@ def should_fail(context: TaskContext, handler: ErrorHandler, node: str, error: E
         context.collector.rows.append(_dead_letter(context, topic, error))
     if verdict == "continue":
         context.drop(node, type(error).__name__)
-        context.last_skipped[node, type(error).__name__] = f"{location(at)}: {error}"[:500]
+        context.last_skipped[node, type(error).__name__] = (
+            f"{location(at)}: {error}"[:500].encode(errors="backslashreplace").decode()
+        )
     return verdict != "continue"
 
 
@@ -60,7 +64,7 @@ def _dead_letter(context: TaskContext, topic: str, error: Exception) -> OutputRe
         "offset": str(source.offset),
     }
     headers = tuple(
-        (_HEADER_PREFIX + key, None if text is None else text[:_HEADER_CHARACTERS_MAX].encode(errors="replace"))
+        (_HEADER_PREFIX + key, None if text is None else text[:_HEADER_CHARACTERS_MAX].encode(errors="backslashreplace"))
         for key, text in details.items()
     )
     original = context.headers if "dead-letters" in context.config._kafka_exact else source.headers

@@ -96,9 +96,9 @@ class RecordQueue:
         return len(self._raw) + (self._head is not None)
 
     def first_offset(self) -> int:
-        """The offset of the first buffered record."""
+        """The offset of the first buffered record that is not done. A skipped one has had its dead letter."""
         assert self._head is not None
-        return self._head[3].offset
+        return self._head[3].offset + (self._head[2] < 0)
 
     def next_keys(self, count: int) -> Iterator[bytes | None]:
         """The serialized keys of up to `count` records after the first one. They are created only if they are read."""

@@ -18,7 +18,7 @@ from ottla.streams.operators.foreign_key import SubscriptionSend
 from ottla.streams.operators.node import Node, PassThrough, Process
 from ottla.streams.operators.sessions import SessionAggregate
 from ottla.streams.operators.stateless import Branch
-from ottla.streams.operators.stream_join import JoinWindow, StreamJoin
+from ottla.streams.operators.stream_join import JoinWindow, SelfJoin, StreamJoin
 from ottla.streams.operators.windowed import SlidingAggregate, WindowAggregate
 from ottla.streams.processor import WrappedNode
 from ottla.streams.records import Headers
@@ -54,13 +54,15 @@ def build_nodes(topology: Topology, names: Collection[str], context: TaskContext
         else:
             node = PassThrough().spawn(spec.name)
         nodes[spec.name], node.parents = node, [nodes[parent] for parent in spec.parents]
+        if isinstance(node, StreamJoin | SelfJoin):
+            (node.window,) = [parent for parent in node.parents if isinstance(parent, JoinWindow)]
         if config.processor_wrapper is not None and isinstance(spec, ProcessorSpec):
             node = WrappedNode(node, config.processor_wrapper)
         for parent in spec.parents:
             nodes[parent].children.append(node)
-    has_handler = config.processing_handler is not log_and_fail or config.dead_letter_topic is not None
+    context.handles_errors = _has_handler(config) or config.dead_letter_topic is not None
     for node in reversed(nodes.values()):
-        node.link(partial(_guard, context) if has_handler else _entry_point)
+        node.link(partial(_guard, context) if context.handles_errors else _entry_point)
         if isinstance(source := topology.nodes[node.name], SourceSpec) and "dead-letters" not in config._kafka_exact:
             match node.children:
                 case [JoinWindow() as window] if len(topology.nodes[window.name].parents) == 1:
@@ -74,12 +76,11 @@ def build_nodes(topology: Topology, names: Collection[str], context: TaskContext
 
 def reads_context(topology: Topology, nodes: Iterable[Node], config: StreamsConfig) -> bool:
     """Whether a handler, a function or a store may read the stream time or the current record from the context."""
-    has_handler = config.processing_handler is not log_and_fail or config.production_handler is not log_and_fail
     if (
         "dead-letters" in config._kafka_exact
         or config.dead_letter_topic is not None
         or config.processor_wrapper
-        or has_handler
+        or _has_handler(config)
     ):
         return True
     for node in nodes:
@@ -89,6 +90,10 @@ def reads_context(topology: Topology, nodes: Iterable[Node], config: StreamsConf
         elif not isinstance(node, _IGNORE_CONTEXT) and type(node).__module__ != stateless.__name__:
             return True
     return False
+
+
+def _has_handler(config: StreamsConfig) -> bool:
+    return config.processing_handler is not log_and_fail or config.production_handler is not log_and_fail
 
 
 def _entry_point(node: Node) -> Process:

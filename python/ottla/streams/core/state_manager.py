@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from itertools import repeat
-from typing import Any
+from typing import Any, Final
 
-from ottla.streams.core.collector import header_bytes, too_large
+from ottla.streams.config import log_and_fail
+from ottla.streams.core.collector import ChangelogTooLarge, header_bytes, too_large
 from ottla.streams.core.context import TaskContext
 from ottla.streams.core.error_handling import HandledError, attribute_error, cause, nodes_in_traceback, should_fail
 from ottla.streams.core.sink import SinkNode
@@ -20,6 +21,9 @@ from ottla.streams.stores.engine import Engines
 from ottla.streams.stores.memory import MemoryEngines
 from ottla.streams.stores.typed import StateStore
 from ottla.streams.topology import Topology
+
+_WINDOW_BYTES: Final = 16
+"""The most that a window adds to the key of a changelog record."""
 
 
 class _ChangeLog:
@@ -39,11 +43,17 @@ class _ChangeLog:
         if size <= collector.record_bytes_max:
             collector.rows.append(row)
             return
+        # The store has changed, so no handler may skip the record. A processor may catch the error. Queue the record
+        # anyway, so that the commit fails too.
         node, error = self._topology.users_of(self._store)[0], too_large(f"a record for {self._topic}", size)
-        if should_fail(self._context, self._context.config.production_handler, node, error):
-            # A processor may catch the error. Queue the record anyway, so that the commit fails too.
-            collector.rows.append(row)
-            raise HandledError(node, error)
+        should_fail(self._context, log_and_fail, node, error)
+        collector.rows.append(row)
+        raise HandledError(node, error)
+
+    def check_size(self, key: bytes, value: bytes | None) -> None:
+        """Raise ChangelogTooLarge before a store accepts a write that it could not log."""
+        if (size := len(key) + len(value or b"") + _WINDOW_BYTES) > self._collector.record_bytes_max:
+            raise ChangelogTooLarge(*too_large(f"a record for {self._topic}", size).args)
 
     def extend(
         self, keys: list[bytes], values: list[bytes | None], timestamps: list[int], headers: list[Headers]
@@ -85,6 +95,8 @@ class StateManager:
         engines = MemoryEngines() if builder.in_memory and not is_global else self._engines
         own_topic = builder.topic(config.application_id)
         store = builder.build(StoreSetup(config, self._context, log, budget, engines, own_topic, is_global))
+        if log is not None and config.production_handler is not log_and_fail and hasattr(store, "check_size"):
+            store.check_size = log.check_size
         if (cache := getattr(store, "_cache", None)) is not None:
             self.caches.append(cache)
         return store

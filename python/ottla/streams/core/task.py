@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from functools import partial
 from typing import Any, Final
 
 from ottla.streams.config import StreamsConfig
@@ -95,7 +94,6 @@ class Task:
         self.state = StateManager(topology, self.context, budget, engines)
         self._nodes = build_nodes(topology, {name for number in chosen for name in groups[number]}, self.context)
         self._placements: dict[str, WritersPlacement] = {}
-        on_error = partial(handle_deserialization_error, self.context)
         for name, node in self._nodes.items():
             if isinstance(spec := topology.nodes[name], ProcessorSpec):
                 self.state.connect(spec)
@@ -104,7 +102,7 @@ class Task:
                 for topic in spec.topics or (matched_topics or {}).get(pattern, (pattern,)):
                     full = topology.full_topic_name(topic, config.application_id)
                     self.inputs.queues[full] = RecordQueue(
-                        full, node, spec, config, on_error, self._key_reader(spec, full)
+                        full, node, spec, config, self._on_unreadable, self._key_reader(spec, full)
                     )
         self._reads_context = reads_context(topology, self._nodes.values(), config)
         for cache in self.state.caches:
@@ -122,6 +120,10 @@ class Task:
         self._reads_context |= bool(self._expiring)
         if opened:
             self.open()
+
+    def _on_unreadable(self, node: str, source: SourceRecord, error: Exception) -> None:
+        self.needs_commit = True  # the dead letter commits with this task's offsets, also while the task waits
+        handle_deserialization_error(self.context, node, source, error)
 
     def _key_reader(self, spec: SourceSpec, topic: str) -> Callable[[bytes], Any] | None:
         """A deserializer that also checks keys with a schema id, if stores depend on them."""
@@ -350,8 +352,14 @@ class Task:
             self.context.stream_time = max(self.context.stream_time, queue.time)
         for name in self._placements.keys() & times.keys():
             self._placements[name].check_schema(times[name], name.partition("/")[0])
+        by_node: dict[str, dict[str, int]] = {}
+        for key, time in times.items():
+            owner, _, clock = key.rpartition("/")
+            by_node.setdefault(owner, {})[clock] = time
         for node in self._nodes.values():
-            prefix = f"{node.name}/"
-            node.restore_times({key.removeprefix(prefix): ms for key, ms in times.items() if key.startswith(prefix)})
+            node.restore_times(by_node.get(node.name, {}))
+        if (schedules := self.context.schedules.get("stream")) is not None:
+            # The previous owner has made the calls that were due up to the stream time.
+            punctuate(schedules, self.context.stream_time, lambda *_: None)
         for expiry in self._window_expiries:
             expiry.advance()

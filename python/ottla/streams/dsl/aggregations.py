@@ -244,6 +244,8 @@ def _store_builder(plan: Plan, windows: AnyWindows | None, store: Store, on_clos
             options.key_serde,
             options.value_serde,
             aligned=not is_sliding,
+            # A record whose own window has closed still counts in later ones, which start from earlier aggregates.
+            slack_ms=_size(windows) + 1 if is_sliding and "late-sliding" not in plan.config._kafka_exact else 0,
             by_time=on_close,
             headers=None,
             # Windows that are emitted on close gain nothing from a cache. Kafka still caches them, except for sliding

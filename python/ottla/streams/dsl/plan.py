@@ -15,8 +15,10 @@ from ottla.streams.errors import TopologyError
 from ottla.streams.names import checked_name
 from ottla.streams.node_specs import Partitioner
 from ottla.streams.operators.node import Node, PassThrough, TableNode
+from ottla.streams.operators.sessions import SessionAggregate
 from ottla.streams.operators.stateless import SkipNullKeys
 from ottla.streams.operators.stream_join import SelfJoin
+from ottla.streams.operators.windowed import SlidingAggregate
 from ottla.streams.serdes import Serde
 from ottla.streams.stores.builders import StoreBuilder
 from ottla.streams.topology import Topology
@@ -420,13 +422,19 @@ def is_versioned(node: PlanNode) -> bool:
     return bool(node.parents) and all(is_versioned(parent) for parent in node.parents)
 
 
-def find_grace_ms(node: PlanNode, *downstream: str) -> int:
-    """The longest grace period of the windows upstream. Raises TopologyError if there are no windows."""
+def close_windows(node: PlanNode, *downstream: str, exact: bool) -> int:
+    """Prepare the windows upstream for final results. Returns how long after their ends they may still change.
+
+    Raises TopologyError if there are no windows.
+    """
     if node.grace_ms is not None:
-        return node.grace_ms
+        operator = node.operator if isinstance(node, Step) and not exact else None
+        if isinstance(operator, SessionAggregate):
+            operator.is_final = True
+        return node.grace_ms + isinstance(operator, SessionAggregate | SlidingAggregate)  # their ends are inclusive
     if not node.parents:
         raise TopologyError(f"until_window_closes needs windows in {'->'.join(downstream)}", node=downstream[-1])
-    return max(find_grace_ms(parent, node.name, *downstream) for parent in node.parents)
+    return max(close_windows(parent, node.name, *downstream, exact=exact) for parent in node.parents)
 
 
 def _find_upstream(node: PlanNode, wanted: Callable[[PlanNode], bool]) -> PlanNode | None:

@@ -7,7 +7,7 @@ from typing import Any, Generic, Literal, TypeAlias, TypeVar
 
 from ottla.streams.dsl.flow import Flow, Store, Table, choose_store
 from ottla.streams.dsl.foreign_key import join_foreign_key
-from ottla.streams.dsl.plan import Custom, Step, find_grace_ms, is_versioned
+from ottla.streams.dsl.plan import Custom, Step, close_windows, is_versioned
 from ottla.streams.errors import TopologyError
 from ottla.streams.node_specs import Partitioner
 from ottla.streams.operators.node import TableNode, View
@@ -182,7 +182,8 @@ def suppress(table: Table, suppressed: Suppressed) -> Table:
     if flow.step.versioned:
         raise TopologyError("suppress() does not support versioned tables", node=flow.name)
     name = suppressed.name or plan.new_name("KTABLE-SUPPRESS-")
-    grace_ms = find_grace_ms(flow.step) if suppressed.wait_ms is None else 0
+    exact = "final-once" in plan.config._kafka_exact
+    grace_ms = close_windows(flow.step, exact=exact) if suppressed.wait_ms is None else 0
     if suppressed.name is not None:
         buffer_name = f"{suppressed.name}-store"
     else:

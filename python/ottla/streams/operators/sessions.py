@@ -32,6 +32,7 @@ class SessionAggregate(TableNode):
         "_on_close",
         "_open",
         "_sees_expired",
+        "is_final",
         "store",
         "stream_time",
     )
@@ -55,6 +56,8 @@ class SessionAggregate(TableNode):
         self._aggregator = aggregator
         self._merger = merger
         self._on_close = on_close
+        self.is_final = on_close
+        """Whether a closed session has been emitted as a final result, so that no record may extend it."""
 
     def view(self) -> View:
         assert self.store_name is not None
@@ -66,6 +69,7 @@ class SessionAggregate(TableNode):
         self.stream_time = NO_TIMESTAMP
         exact = context.config._kafka_exact
         self._exact, self._sees_expired = "window-close" in exact, "late-session" in exact
+        self.is_final &= "final-once" not in exact
         self._loses_headers = "store-headers" in exact and context.config.keeps_headers
         self._clock = EmitClock(context)
         self._open: dict[bytes, tuple[bytes, int, int]] = {}
@@ -96,7 +100,7 @@ class SessionAggregate(TableNode):
 
     def process_run(self, records: Run) -> None:
         """A record that follows an open session extends it, without a search for other sessions or a delete."""
-        if not self._cached or (cache := self.store.light_cache()) is None:
+        if not self._cached or self.is_final or (cache := self.store.light_cache()) is None:
             super().process_run(records)
             return
         store, sessions, entries, gap = self.store, self._open, cache.entries, self._gap
@@ -138,6 +142,8 @@ class SessionAggregate(TableNode):
         close_time, earliest_end = stream_time - self._close_ms, timestamp - self._gap
         if not self._sees_expired and earliest_end <= (expired := stream_time - store.retention_ms):
             earliest_end = expired + 1  # the cache may still hold an expired session
+        if self.is_final and earliest_end < close_time:
+            earliest_end = close_time
         merged = store.find_serialized(data, earliest_end, timestamp + self._gap)
         start = end = timestamp
         aggregate = self._initializer()
@@ -146,6 +152,8 @@ class SessionAggregate(TableNode):
             start, end = first if first < start else start, last if last > end else end
         new = None if end < close_time else self._aggregator(key, value, aggregate)
         content = None if new is None else store.value_serde.serialize(new)
+        if store.check_size is not None:
+            store.check_size(data, content)
         # Nothing has changed so far, so a record for which a function raises has no effect.
         self.stream_time = stream_time
         if self._on_close and not self._exact:

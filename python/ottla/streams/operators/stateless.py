@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from typing import Any
 
 from ottla.streams.operators.node import Node, Process, Run
@@ -88,7 +88,7 @@ class FlatMap(_Mapping):
     __slots__ = ()
 
     def process(self, key: Any, value: Any, timestamp: int, headers: Headers) -> None:
-        for new_key, new_value in self._mapper(key, value):
+        for new_key, new_value in [(k, v) for k, v in self._mapper(key, value)]:  # all or none, if it raises
             self.forward(new_key, new_value, timestamp, headers)
 
 
@@ -98,8 +98,7 @@ class FlatMapValues(_Mapping):
     __slots__ = ()
 
     def process(self, key: Any, value: Any, timestamp: int, headers: Headers) -> None:
-        values: Iterable[Any] = self._mapper(key, value)
-        for new_value in values:
+        for new_value in list(self._mapper(key, value)):  # all or none, if a generator raises
             self.forward(key, new_value, timestamp, headers)
 
 

@@ -2,47 +2,74 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from functools import partial
 from typing import Any, Final
 
 from ottla.streams.core.context import TaskContext
+from ottla.streams.core.error_handling import handle_error
 from ottla.streams.operators.node import Node
-from ottla.streams.records import NO_TIMESTAMP, Headers, ValueAndTimestamp
+from ottla.streams.records import NO_TIMESTAMP, Headers, InputRecord, SourceRecord, ValueAndTimestamp
 from ottla.streams.serdes import Serde
 from ottla.streams.stores.buffers import JoinClock, UnmatchedRecords
 from ottla.streams.windows import MAX_TIME, JoinWindows
 
 _WRAP: Final = 1 << 64
+_IMMUTABLE: Final = frozenset({str, bytes, int, float, bool})
 
 
 class JoinWindow(Node):
     """Forwards each record to its side of the join, then stores it for the other side to find."""
 
-    __slots__ = ("_store", "source_serde", "store_name")
+    __slots__ = ("is_joined", "source_serde", "store", "store_name")
 
     def __init__(self, store_name: str) -> None:
         self.store_name = store_name
         self.source_serde: Serde[Any] | None = None
         """Set if this is the only child of a source. A store with the same serde can then keep the input's bytes."""
+        self.is_joined = True
+        """Cleared by the join if the joiner raises. If stored, the record would make its later partners fail too."""
 
     def open(self, context: TaskContext) -> None:
         super().open(context)
-        self._store = context.store(self.store_name, self.name)
+        self.store = context.store(self.store_name, self.name)
 
     def process(self, key: Any, value: Any, timestamp: int, headers: Headers) -> None:
-        store, content = self._store, self.context.source.value
-        self.forward(key, value, timestamp, headers)
         if key is None:
+            self.forward(key, value, timestamp, headers)
             return
-        if value is None or store.keeps_headers:
-            store.update(key, timestamp, value, timestamp, (), timestamp, headers)
+        store, serde = self.store, self.store.value_serde
+        if value is None:
+            content = None
+        elif self.source_serde is not None and serde.deserialize is self.source_serde.deserialize:
+            content = self.context.source.value
         else:
-            serde = store.value_serde
-            is_same = self.source_serde is not None and serde.deserialize is self.source_serde.deserialize
-            store.append(key, timestamp, content if is_same else serde.serialize(value))
+            content = serde.serialize(value)  # before the joiner can change the value
+        if store.check_size is not None:
+            store.check_size(store.key_serde.serialize(key), content)
+        self.is_joined = True
+        self.forward(key, value, timestamp, headers)
+        if self.is_joined:
+            store.append(key, timestamp, content, headers)
 
 
-class StreamJoin(Node):
+class _Joining(Node):
+    """Computes all results of a record before it changes or forwards anything."""
+
+    __slots__ = ("window",)
+
+    window: JoinWindow
+    """The parent."""
+
+    def _copier(self, value: Any) -> Callable[[], Any]:
+        """A function that returns the value for one call of the joiner, which may change it and return it."""
+        if type(value) in _IMMUTABLE:
+            return lambda: value
+        serde = self.window.store.value_serde
+        return partial(serde.deserialize, serde.serialize(value))
+
+
+class StreamJoin(_Joining):
     """One side of a stream-stream join.
 
     In a left or outer join, an unmatched record waits in a store that both sides share until its window closes.
@@ -106,32 +133,42 @@ class StreamJoin(Node):
         self._clock.stream_time = max(self._clock.stream_time, times.get("time", NO_TIMESTAMP))
 
     def process(self, key: Any, value: Any, timestamp: int, headers: Headers) -> None:
-        clock = self._clock
-        if timestamp > clock.stream_time:  # noqa: PLR1730  # calling max() is several times slower
-            clock.stream_time = timestamp
-        if key is None or value is None:
-            if self._outer and value is not None:
-                self.forward(key, self._joiner(key, value, None), timestamp, headers)
-            else:
-                self.context.drop(self.name, "null key or value")
-            return
-        unmatched = self._unmatched
-        if unmatched is not None and timestamp == clock.stream_time:
-            self._emit_unmatched(unmatched, headers)
+        clock, unmatched = self._clock, self._unmatched
         first, last = timestamp - self._before, timestamp + self._after
         if first < 0 or last < 0:
             first, last = max(0, first), max(0, last)
-        found = self._other.fetch_values(key, first, last)
-        for other_timestamp, other in found:
-            if unmatched is not None:
-                unmatched.remove(other_timestamp, not self._is_left, key)
-            self.forward(key, self._joiner(key, value, other), max(timestamp, other_timestamp), headers)
-        if self._outer and not found:
-            if unmatched is None or last < clock.stream_time:
-                self.forward(key, self._joiner(key, value, None), timestamp, headers)
-            else:
+        results: Sequence[tuple[int, Any]] = ()  # each with the timestamp of the partner
+        found: Any = () if key is None or value is None else self._other.fetch_values(key, first, last)
+        try:
+            if len(found) == 1:
+                results = ((found[0][0], self._joiner(key, value, found[0][1])),)
+            elif found:
+                copy = self._copier(value)
+                results = [(time, self._joiner(key, copy(), other)) for time, other in found]
+            elif (
+                self._outer
+                and value is not None
+                and (key is None or unmatched is None or last < max(clock.stream_time, timestamp))
+            ):
+                results = ((timestamp, self._joiner(key, value, None)),)
+        except Exception:
+            self.window.is_joined = False
+            raise
+        if timestamp > clock.stream_time:  # noqa: PLR1730  # calling max() is several times slower
+            clock.stream_time = timestamp
+        if key is None or value is None:
+            if not results:
+                self.context.drop(self.name, "null key or value")
+        elif unmatched is not None:
+            if timestamp == clock.stream_time:
+                self._emit_unmatched(unmatched, headers)
+            for time, _ in found:
+                unmatched.remove(time, not self._is_left, key)
+            if self._outer and not results:
                 clock.earliest = min(clock.earliest, timestamp)
                 unmatched.add(timestamp, self._is_left, key, ValueAndTimestamp(value, timestamp, headers))
+        for time, result in results:
+            self.forward(key, result, time if time > timestamp else timestamp, headers)
 
     def _emit_unmatched(self, unmatched: UnmatchedRecords, headers: Headers) -> None:
         """Emit the unmatched records whose windows have closed."""
@@ -146,7 +183,7 @@ class StreamJoin(Node):
         clock.earliest = MAX_TIME
         left_open = right_open = False
         exact = "triggered-headers" in self.context.config._kafka_exact
-        for timestamp, is_left, key, waiting in unmatched.all(
+        for timestamp, is_left, key, waiting, serialized in unmatched.scan(
             None if self._exact else clock.stream_time - ahead - grace
         ):
             clock.earliest = timestamp
@@ -157,12 +194,28 @@ class StreamJoin(Node):
                 continue
             this, other = (waiting.value, None) if is_left == self._is_left else (None, waiting.value)
             unmatched.remove(timestamp, is_left, key)
-            self.forward(key, self._joiner(key, this, other), timestamp, headers if exact else waiting.headers)
+            try:
+                result = self._joiner(key, this, other)
+            except Exception as error:
+                self._on_failed(InputRecord(-1, timestamp, *serialized, waiting.headers), error)
+            else:
+                self.forward(key, result, timestamp, headers if exact else waiting.headers)
         if not self._exact:  # Kafka keeps the time of the last scanned record, so its next scan is too late
             unmatched.refresh_earliest()
 
+    def _on_failed(self, record: InputRecord, error: Exception) -> None:
+        """Pass an unmatched record to the handler. The current record has only closed its window."""
+        context = self.context
+        before = context.source, context.timestamp, context.headers
+        context.source = SourceRecord(None, context.partition, record)
+        context.timestamp, context.headers = record.timestamp, record.headers
+        try:
+            handle_error(context, context.config.processing_handler, self.name, error)
+        finally:
+            context.source, context.timestamp, context.headers = before
 
-class SelfJoin(Node):
+
+class SelfJoin(_Joining):
     """Joins a stream with itself, using one store instead of two (KIP-862)."""
 
     __slots__ = ("_joiner", "_store", "_windows", "store_name", "stream_time")
@@ -181,20 +234,28 @@ class SelfJoin(Node):
         if key is None or value is None:
             self.context.drop(self.name, "null key or value")
             return
-        windows, joiner = self._windows, self._joiner
+        try:
+            results = list(self._join(key, self._copier(value), timestamp))
+        except Exception:
+            self.window.is_joined = False
+            raise
         self.stream_time = max(self.stream_time, timestamp)
-        retention = windows.size_ms + windows.grace_ms
-        with_itself = timestamp > self.stream_time - retention + 1
-        itself = joiner(key, value, value)
-        for other_timestamp, other in self._fetch(key, timestamp, windows.before, windows.after):
-            self.forward(key, joiner(key, value, other.value), max(timestamp, other_timestamp), headers)
-        for other_timestamp, other in self._fetch(key, timestamp, windows.after, windows.before):
-            if with_itself and other_timestamp > timestamp:
+        for time, result in results:
+            self.forward(key, result, max(timestamp, time), headers)
+
+    def _join(self, key: Any, value: Callable[[], Any], timestamp: int) -> Iterator[tuple[int, Any]]:
+        windows, joiner = self._windows, self._joiner
+        with_itself = timestamp > max(self.stream_time, timestamp) - windows.size_ms - windows.grace_ms + 1
+        itself = joiner(key, value(), value())
+        for time, other in self._fetch(key, timestamp, windows.before, windows.after):
+            yield time, joiner(key, value(), other.value)
+        for time, other in self._fetch(key, timestamp, windows.after, windows.before):
+            if with_itself and time > timestamp:
                 with_itself = False
-                self.forward(key, itself, timestamp, headers)
-            self.forward(key, joiner(key, other.value, value), max(timestamp, other_timestamp), headers)
+                yield timestamp, itself
+            yield time, joiner(key, other.value, value())
         if with_itself:
-            self.forward(key, itself, timestamp, headers)
+            yield timestamp, itself
 
     def _fetch(self, key: Any, timestamp: int, before: int, after: int) -> list[tuple[int, ValueAndTimestamp[Any]]]:
         return list(self._store.fetch(key, max(0, timestamp - before), max(0, timestamp + after)))

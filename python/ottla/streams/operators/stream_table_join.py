@@ -6,6 +6,7 @@ from collections.abc import Callable
 from typing import Any
 
 from ottla.streams.core.context import TaskContext
+from ottla.streams.core.error_handling import HandledError, handle_error
 from ottla.streams.errors import StreamsError
 from ottla.streams.operators.node import Node, View
 from ottla.streams.records import Headers
@@ -61,11 +62,25 @@ class StreamTableJoin(Node):
             key is not None or "failures" in self.context.config._kafka_exact
         ):  # Kafka fails on null keys
             if self._buffer.put(key, value, timestamp, headers):
-                self._buffer.evict(self._join)
+                self._buffer.evict(self._join_delayed)
             else:
                 self._join(key, value, timestamp, headers)
             return
         self._join(key, value, timestamp, headers)
+
+    def _join_delayed(self, key: Any, value: Any, timestamp: int, headers: Headers) -> None:
+        """A failure is that of the delayed record. It must not keep it in the buffer, or skip the current record."""
+        try:
+            self._join(key, value, timestamp, headers)
+        except HandledError:
+            raise
+        except Exception as error:
+            context = self.context
+            if not context.handles_errors:
+                raise
+            before, context.timestamp = context.timestamp, timestamp
+            handle_error(context, context.config.processing_handler, self.name, error)
+            context.timestamp = before
 
     def _join(self, key: Any, value: Any, timestamp: int, headers: Headers) -> None:
         table_key = key if self._selector is None else self._selector(key, value)

@@ -10,7 +10,7 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 from ottla.streams.core.context import TaskContext
-from ottla.streams.errors import StreamsError
+from ottla.streams.errors import StorageError, StreamsError
 from ottla.streams.operators.node import Getter, Node, StoredTable, StoreView, TableNode, View
 from ottla.streams.options import Suppressed
 from ottla.streams.processor import ValueTransformer, context_for
@@ -376,14 +376,14 @@ class Suppress(TableNode):
         self.stream_time = NO_TIMESTAMP
 
     def process(self, key: Any, value: Change, timestamp: int, headers: Headers) -> None:
-        self.stream_time = stream_time = max(self.stream_time, timestamp)
         buffer = self._buffer
         buffer.put(key.window.end if self._final else timestamp, key, value, timestamp, headers)
+        self.stream_time = stream_time = max(self.stream_time, timestamp)
         due = stream_time - self._wait_ms
         buffer.evict_while(lambda: buffer.earliest <= due, self._emit)
         if self._is_full():
             if not self._limits.emit_early:
-                raise StreamsError(
+                raise StorageError(  # no handler may skip the record, which is in the buffer
                     f"the buffer of {self.name} is full: {len(buffer)} records, {buffer.size_bytes} bytes",
                     node=self.name,
                 )

@@ -128,6 +128,9 @@ class _WindowAggregate(TableNode):
     def _apply(self, key: Any, results: list[_Result], timestamp: int, headers: Headers) -> None:
         """Advance the stream time, then store and forward the results of a record."""
         store, data = self.store, self.store.key_serde.serialize(key)
+        if store.check_size is not None:
+            for result in results:
+                store.check_size(data, result[3])
         if timestamp > self.stream_time:  # noqa: PLR1730  # calling max() is several times slower
             self.stream_time = timestamp
         if self._on_close and not self._exact:
@@ -238,6 +241,7 @@ class SlidingAggregate(_WindowAggregate):
             self.context.drop(self.name, "expired window")
             return
         if difference == 0 and "failures" in self.context.config._kafka_exact:
+            self.stream_time = max(self.stream_time, timestamp)
             raise ValueError("the end of a window must be after its start")  # Kafka rejects zero-length windows
         is_early, results = timestamp < difference, []
         for start, found in (self._early_windows if is_early else self._windows)(key, timestamp):

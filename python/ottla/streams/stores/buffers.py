@@ -19,7 +19,7 @@ from ottla.streams.records import (
 from ottla.streams.serdes import Serde
 from ottla.streams.stores.changes import ChangeLog
 from ottla.streams.stores.engine import KeyValueEngine
-from ottla.streams.stores.timestamped import decode_timestamped, encode_timestamped, join_timestamped, split_timestamped
+from ottla.streams.stores.timestamped import encode_timestamped, join_timestamped, split_timestamped
 from ottla.streams.stores.typed import StoreContext
 from ottla.streams.windows import MAX_TIME
 
@@ -94,13 +94,19 @@ class UnmatchedRecords:
         if self._engine.get(data) is not None:
             self._write(data, None, timestamp)
 
-    def all(self, before: int | None = None) -> Iterator[tuple[int, bool, Any, ValueAndTimestamp[Any]]]:
+    def all(self) -> Iterator[tuple[int, bool, Any, ValueAndTimestamp[Any]]]:
         """Yield (timestamp, is_left, key, record) by time. At equal times, the right side comes first."""
+        return (row[:4] for row in self.scan(None))
+
+    def scan(self, before: int | None) -> Iterator[tuple[int, bool, Any, ValueAndTimestamp[Any], tuple[bytes, bytes]]]:
+        """Like `all`, up to a time, and with the serialized key and value."""
         for data, values in self._engine.range(None, None if before is None else _TIME.pack(before)):
             timestamp, is_left = _TIME_AND_SIDE.unpack_from(data)
             key = self._key_serde.deserialize(data[9:])
             for entry in _blocks(values):
-                yield timestamp, is_left, key, decode_timestamped(self._value_serdes[is_left], entry, True)
+                value, _, headers = split_timestamped(entry, True)
+                record = ValueAndTimestamp(self._value_serdes[is_left].deserialize(value), timestamp, headers)
+                yield timestamp, is_left, key, record, (data[9:], value)
 
     def _write(self, key: bytes, value: bytes | None, timestamp: int) -> None:
         """Write an entry to the store and the changelog.
@@ -337,9 +343,9 @@ class DelayBuffer:
         if value is not None:
             self._latest = max(self._latest, time)
             buffered = _decode_buffered(value)
-            insort(
-                self._order, (time, data, number, buffered.new or b"", buffered.headers, buffered.source), key=_by_time
-            )
+            at = buffered.source  # a dead letter needs the record's bytes
+            source = SourceRecord(at.topic, at.partition, InputRecord(at.offset, time, data, buffered.new, at.headers))
+            insort(self._order, (time, data, number, buffered.new or b"", buffered.headers, source), key=_by_time)
             return
         position = bisect_left(self._order, (time, data, number), key=_by_time)
         if position < len(self._order) and _by_time(self._order[position]) == (time, data, number):

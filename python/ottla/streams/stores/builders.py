@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from typing import Any, Final, Literal, TypeAlias
 
 from ottla.streams.config import StreamsConfig
+from ottla.streams.names import checked_name
 from ottla.streams.records import Headers
 from ottla.streams.schema_keys import for_topic
 from ottla.streams.serdes import Serde
@@ -66,6 +67,7 @@ class StoreBuilder:
     """The description of a store, as the functions in `ottla.streams.stores` return it. Kafka's `StoreBuilder`.
 
     Raises:
+        TopologyError: The name is not legal in a topic name.
         ValueError: `ttl_ms` is less than 1.
     """
 
@@ -86,6 +88,7 @@ class StoreBuilder:
     """Topic settings for the changelog."""
 
     def __post_init__(self) -> None:
+        checked_name(self.name)  # the engines append to it with characters that are not legal in it
         if self.ttl_ms is not None and self.ttl_ms < 1:
             raise ValueError(f"store {self.name}: ttl_ms must be at least 1, got {self.ttl_ms}")
 
@@ -311,6 +314,7 @@ def window_store(
     *,
     duplicates: bool = False,
     aligned: bool = False,
+    slack_ms: int = 0,
     by_time: bool = False,
     headers: bool | None = False,
     caching: bool = False,
@@ -329,6 +333,7 @@ def window_store(
             caching. It adds 1 ms of retention, because joins read to the very end of their windows.
         aligned: All keys have the same window starts, as in tumbling and hopping windows. This makes access to single
             windows faster, and `fetch` slower.
+        slack_ms: Additional retention in milliseconds.
         by_time: For windows that are emitted on close. Adds 1 ms of retention on disk, as in Kafka.
         headers: Store the headers of each value too. `None` follows `dsl.store.format`.
         caching: Buffer writes in the record cache until the next commit.
@@ -352,7 +357,7 @@ def window_store(
             name,
             setup.engines.windows(
                 name,
-                retention_ms + longer_ms,
+                retention_ms + longer_ms + slack_ms,
                 duplicates=duplicates,
                 counts_deletes=setup.config.in_memory or not duplicates,
                 size_ms=size_ms,

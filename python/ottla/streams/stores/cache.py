@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import sys
 from bisect import bisect_left, insort
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import compress
 from typing import Any, Final, TypeAlias, cast
 
@@ -154,6 +154,19 @@ class Cache:
         self._budget.entries -= len(self.entries)
         self.entries.clear()
         self._by_key = None
+
+
+def with_updates(
+    rows: Iterable[tuple[Any, bytes]], updates: dict[Any, bytes | None], *, reverse: bool = False
+) -> Iterator[tuple[Any, bytes | None]]:
+    """Merge a copy of cached updates into the sorted (position, value) pairs of an engine, without collecting those."""
+    pending = sorted(updates.items(), reverse=not reverse)
+    for row in rows:
+        if (position := row[0]) not in updates:
+            while pending and (pending[-1][0] > position) is reverse:
+                yield pending.pop()
+            yield row
+    yield from reversed(pending)
 
 
 def without_absent_deletes(

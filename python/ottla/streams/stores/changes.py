@@ -46,4 +46,6 @@ class Changes(NamedTuple):
         return map(new_tuple, repeat(Windowed), zip(keys, windows, strict=True))
 
 
+CheckSize: TypeAlias = Callable[[bytes, bytes | None], None]
+"""Raises for a key and a value that are too large for the changelog. Stores have one if a handler may skip writes."""
 FlushListener: TypeAlias = Callable[[Changes], None]

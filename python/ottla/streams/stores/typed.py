@@ -1,4 +1,7 @@
-"""Key-value stores as processors use them, and the interfaces that all stores share."""
+"""Key-value stores as processors use them, and the interfaces that all stores share.
+
+Every iterator of every store is a snapshot as of the call that returns it, so no such method may be a generator.
+"""
 
 from __future__ import annotations
 
@@ -8,8 +11,8 @@ from typing import Any, Final, Generic, Protocol, TypeVar
 from ottla.streams.records import NO_HEADERS, Headers, SourceRecord, ValueAndTimestamp, VersionedRecord, new_tuple
 from ottla.streams.serdes import Serde
 from ottla.streams.stores.aggregating import Aggregate, Reject, cached_aggregator
-from ottla.streams.stores.cache import Cache, CacheBudget, CacheKey, Entry, without_absent_deletes
-from ottla.streams.stores.changes import ChangeLog, Changes, FlushListener
+from ottla.streams.stores.cache import Cache, CacheBudget, CacheKey, Entry, with_updates, without_absent_deletes
+from ottla.streams.stores.changes import ChangeLog, Changes, CheckSize, FlushListener
 from ottla.streams.stores.engine import LATEST, KeyValueEngine, VersionedEngine
 from ottla.streams.stores.expiry import ExpiryIndex
 from ottla.streams.stores.timestamped import (
@@ -55,7 +58,7 @@ def _serialize(serde: Serde[Any], value: Any) -> bytes | None:
 class CachingStore(Generic[K]):
     """What the stores share that may have a record cache."""
 
-    __slots__ = ("_cache", "_context", "_forwards", "_log", "_send_old", "key_serde", "name")
+    __slots__ = ("_cache", "_context", "_forwards", "_log", "_send_old", "check_size", "key_serde", "name")
 
     def __init__(
         self,
@@ -73,6 +76,8 @@ class CachingStore(Generic[K]):
         self._cache = None if budget is None else Cache(budget, self._flush_entries)
         self._forwards = False
         self._send_old = False
+        self.check_size: CheckSize | None = None
+        """For internal use."""
 
     def on_flush(self, listener: FlushListener, *, send_old: bool) -> bool:
         """Register a listener for cache flushes. Returns False if there is no cache, so the caller must forward."""
@@ -166,6 +171,8 @@ class _KeyValues(CachingStore[K], Generic[K, V]):
 
     def _put(self, key: K, value: bytes | None, timestamp: int, headers: Headers) -> None:
         data = self.key_serde.serialize(key)
+        if self.check_size is not None:
+            self.check_size(data, value)
         if self.expiry is not None:
             self.expiry.touch(data, None if value is None else self._logged(value, timestamp)[1])
         if self._cache is None:
@@ -193,13 +200,14 @@ class _KeyValues(CachingStore[K], Generic[K, V]):
         return self._between(low, high, reverse=reverse)
 
     def _between(self, low: bytes | None, high: bytes | None, *, reverse: bool = False) -> Iterator[tuple[K, Any]]:
-        found: Iterable[tuple[bytes, bytes | None]] = self._engine.range(low, high, reverse=reverse)
+        found: Iterable[Any] = self._engine.range(low, high, reverse=reverse)
         if self._cache is not None and self._cache.entries:
-            merged: dict[bytes, bytes | None] = dict(found)
-            for key, entry in self._cache.entries.items():
-                if (low is None or low <= key) and (high is None or key <= high):
-                    merged[key] = entry[0]
-            found = sorted(merged.items(), reverse=reverse)
+            updates = {
+                key: entry[0]
+                for key, entry in self._cache.entries.items()
+                if (low is None or low <= key) and (high is None or key <= high)
+            }
+            found = with_updates(found, updates, reverse=reverse)
         decode_key, decode = self.key_serde.deserialize, self._decode
         return ((decode_key(key), decode(value)) for key, value in found if value is not None)
 
@@ -344,7 +352,7 @@ class TimestampedKeyValueStore(_KeyValues[K, V]):
         self, initializer: Callable[[], V], aggregator: Callable[[K, Any, V], V], reject: Reject
     ) -> Aggregate | None:
         """Create a fast path for `get`, `aggregator` and `update`, if this store has one. For internal use."""
-        if self._cache is None or self.keeps_headers or self.expiry is not None:
+        if self._cache is None or self.keeps_headers or self.expiry is not None or self.check_size is not None:
             return None
         return cached_aggregator(self, self._cache, self._engine.get, self._context, initializer, aggregator, reject)
 
@@ -381,7 +389,7 @@ class TimestampedKeyValueStore(_KeyValues[K, V]):
         """
         if value is None:
             self._put(key, None, timestamp, headers)
-        elif self.keeps_headers or self.expiry is not None:
+        elif self.keeps_headers or self.expiry is not None or self.check_size is not None:
             kept = value_headers if self.keeps_headers else None
             self._put(key, encode_timestamped(self.value_serde, value, value_timestamp, kept), timestamp, headers)
         else:  # the common case, inlined for speed
@@ -452,7 +460,7 @@ class VersionedKeyValueStore(Generic[K, V]):
     Timestamps are in milliseconds since the Unix epoch. If the store is on disk, any method may raise `StorageError`.
     """
 
-    __slots__ = ("_context", "_engine", "_hides_valid_to", "_log", "key_serde", "name", "value_serde")
+    __slots__ = ("_context", "_engine", "_hides_valid_to", "_log", "check_size", "key_serde", "name", "value_serde")
 
     versioned: Final = True
     keeps_headers: Final = False
@@ -473,6 +481,8 @@ class VersionedKeyValueStore(Generic[K, V]):
         self.key_serde = key_serde
         self.value_serde = value_serde
         self._hides_valid_to = hides_valid_to
+        self.check_size: CheckSize | None = None
+        """For internal use."""
         self._context = context
         self._log = log
 
@@ -500,6 +510,8 @@ class VersionedKeyValueStore(Generic[K, V]):
             because it is older than the history retention.
         """
         data, new = self.key_serde.serialize(key), _serialize(self.value_serde, value)
+        if self.check_size is not None:
+            self.check_size(data, new)
         valid_to = self._engine.put(data, new, timestamp)
         if self._log is not None:
             self._log.append(data, new, timestamp, NO_HEADERS)
@@ -542,16 +554,20 @@ class VersionedKeyValueStore(Generic[K, V]):
             first_ms: The inclusive start of the time range.
             last_ms: The inclusive end of the time range.
 
-        Yields:
-            Each version that was valid at some time in the range. Deletions are omitted.
+        Returns:
+            An iterator of each version that was valid at some time in the range. Deletions are omitted.
         """
-        valid_to = None
-        for timestamp, value in self._engine.history(self.key_serde.serialize(key)):
-            if value is not None and timestamp <= last_ms and (valid_to is None or valid_to > first_ms):
-                yield VersionedRecord(self.value_serde.deserialize(value), timestamp, valid_to)
-            valid_to = timestamp
+        history = self._engine.history(self.key_serde.serialize(key))
+        ends = [None, *(timestamp for timestamp, _ in history)]
+        return (
+            VersionedRecord(self.value_serde.deserialize(value), timestamp, valid_to)
+            for (timestamp, value), valid_to in zip(history, ends, strict=False)
+            if value is not None and timestamp <= last_ms and (valid_to is None or valid_to > first_ms)
+        )
 
     def all(self) -> Iterator[tuple[K, ValueAndTimestamp[V]]]:
         """Iterate over `(key, latest version)` pairs in ascending key order."""
-        for key, timestamp, value in self._engine.latest():
-            yield self.key_serde.deserialize(key), ValueAndTimestamp(self.value_serde.deserialize(value), timestamp)
+        return (
+            (self.key_serde.deserialize(key), ValueAndTimestamp(self.value_serde.deserialize(value), timestamp))
+            for key, timestamp, value in self._engine.latest()
+        )

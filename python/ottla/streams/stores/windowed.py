@@ -10,7 +10,7 @@ from typing import Any, Final, Generic, TypeVar
 from ottla.streams.records import NO_HEADERS, Headers, ValueAndTimestamp, new_tuple
 from ottla.streams.serdes import Serde
 from ottla.streams.stores.aggregating import Aggregate, Reject, Tumbling, cached_aggregator
-from ottla.streams.stores.cache import Cache, Entry, without_absent_deletes
+from ottla.streams.stores.cache import Cache, Entry, with_updates, without_absent_deletes
 from ottla.streams.stores.changes import Changes
 from ottla.streams.stores.engine import SessionEngine, WindowEngine
 from ottla.streams.stores.timestamped import (
@@ -108,8 +108,10 @@ class WindowStore(_Windows[K, V]):
         headers: Headers,
     ) -> None:
         """Like `put`, with the current record's timestamp and headers given. For internal use."""
-        data = self.key_serde.serialize(key)
-        self.put_serialized(data, start, self.encode(value, value_timestamp, value_headers), timestamp, headers)
+        data, new = self.key_serde.serialize(key), self.encode(value, value_timestamp, value_headers)
+        if self.check_size is not None:
+            self.check_size(data, new)
+        self.put_serialized(data, start, new, timestamp, headers)
 
     def encode(self, value: V | None, timestamp: int, headers: Headers) -> bytes | None:
         """Serialize a value for `put_serialized`. For internal use."""
@@ -125,19 +127,31 @@ class WindowStore(_Windows[K, V]):
             size = len(key) + self._window_bytes
             self._cache.put((key, start), size, value, timestamp, headers, self._context.source)
 
-    def append(self, key: K, timestamp: int, content: bytes) -> None:
+    def append(self, key: K, timestamp: int, content: bytes | None, headers: Headers) -> None:
         """Add a serialized record to a join's store, which keeps duplicates and no headers. For internal use."""
         write_key = self.key_serde.serialize
+        if content is None or self.keeps_headers:
+            stored = None if content is None else join_timestamped(content, timestamp, NO_HEADERS)
+            self.put_serialized(write_key(key), timestamp, stored, timestamp, headers)
+            return
         self._engine.put(data := write_key(key), timestamp, pack_time(timestamp) + content)
         if self._log is not None:
             self._number = number = ((self._number or 0) + 1) & 0x7FFFFFFF
             self._log.append(data + _START_AND_NUMBER.pack(timestamp, number), content, timestamp, NO_HEADERS)
 
+    def number_after(self, offset: int) -> None:
+        """Number new duplicates from the changelog's end offset on, which no earlier one exceeds. For internal use.
+
+        A repeated number would let compaction drop an earlier record with the same key and start.
+        """
+        if self._number is not None:
+            self._number = max(self._number, offset) & 0x7FFFFFFF
+
     def cached_aggregator(
         self, initializer: Callable[[], V], aggregator: Callable[[K, Any, V], V], reject: Reject, windows: Tumbling
     ) -> Aggregate | None:
         """Create a fast path for `fetch_one`, `aggregator` and `update`, if this store has one. For internal use."""
-        if self._cache is None or self.keeps_headers:
+        if self._cache is None or self.keeps_headers or self.check_size is not None:
             return None
         functions = initializer, aggregator, reject
         return cached_aggregator(
@@ -177,12 +191,12 @@ class WindowStore(_Windows[K, V]):
             An iterator of `(window start, value)` pairs.
         """
         data = self.key_serde.serialize(key)
-        found: Iterable[tuple[int, bytes | None]] = self._engine.fetch(data, first, last, reverse=reverse)
+        found: Iterable[Any] = self._engine.fetch(data, first, last, reverse=reverse)
         if self._cache is not None and (cached := self._cache.windows_of(data)):
-            merged: dict[int, bytes | None] = dict(found)
+            entries, updates = self._cache.entries, {}
             for cache_key in cached[bisect_left(cached, (data, first)) : bisect_left(cached, (data, last + 1))]:
-                merged[cache_key[1]] = self._cache.entries[cache_key][0]
-            found = sorted(merged.items(), reverse=reverse)
+                updates[cache_key[1]] = entries[cache_key][0]
+            found = with_updates(found, updates, reverse=reverse)
         serde, keeps_headers = self.value_serde, self.keeps_headers
         return ((start, decode_timestamped(serde, value, keeps_headers)) for start, value in found if value is not None)
 
@@ -193,19 +207,19 @@ class WindowStore(_Windows[K, V]):
             first: The earliest window start, inclusive.
             last: The latest window start, inclusive.
 
-        Yields:
-            `(windowed key, value)` pairs.
+        Returns:
+            An iterator of `(windowed key, value)` pairs.
         """
-        found: Iterable[tuple[int, bytes, bytes | None]] = self._engine.fetch_all(first, last)
+        found: Iterable[Any] = self._engine.fetch_all(first, last)
         if self._cache is not None and self._cache.entries:
-            merged: dict[tuple[int, bytes], bytes | None] = {(start, key): value for start, key, value in found}
-            for (key, start), entry in self._cache.entries.items():
-                if first <= start <= last:
-                    merged[start, key] = entry[0]
-            found = [(start, key, value) for (start, key), value in sorted(merged.items())]
-        for start, key, value in found:
-            if value is not None:
-                yield self._windowed(key, start), decode_timestamped(self.value_serde, value, self.keeps_headers)
+            cached = self._cache.entries.items()
+            updates = {(start, key): entry[0] for (key, start), entry in cached if first <= start <= last}
+            found = ((*at, value) for at, value in with_updates(((row[:2], row[2]) for row in found), updates))
+        return (
+            (self._windowed(key, start), decode_timestamped(self.value_serde, value, self.keeps_headers))
+            for start, key, value in found
+            if value is not None
+        )
 
     all = fetch_all
 
@@ -228,7 +242,9 @@ class WindowStore(_Windows[K, V]):
 
     def restore(self, key: bytes, value: bytes | None, timestamp: int, headers: Headers) -> None:
         """Apply a changelog record. The task calls this before it processes records."""
-        start, _ = _START_AND_NUMBER.unpack(key[-12:])
+        start, number = _START_AND_NUMBER.unpack(key[-12:])
+        if self._number is not None and number > self._number:
+            self._number = number
         kept = headers if self.keeps_headers else None
         self._engine.put(key[:-12], start, None if value is None else join_timestamped(value, timestamp, kept))
 
@@ -289,6 +305,8 @@ class SessionStore(_Windows[K, V]):
         """Like `put`, with the current record's timestamp and headers given. For internal use."""
         data = self.key_serde.serialize(key)
         new = None if value is None else self.value_serde.serialize(value)
+        if self.check_size is not None:
+            self.check_size(data, new)
         self.put_serialized(data, window.start, window.end, new, timestamp, headers)
 
     def fetch_session(self, key: K, start: int, end: int) -> V | None:
@@ -306,11 +324,11 @@ class SessionStore(_Windows[K, V]):
             earliest_end: Omit sessions that end before this time.
             latest_start: Omit sessions that start after this time.
 
-        Yields:
-            `(windowed key, value)` pairs.
+        Returns:
+            An iterator of `(windowed key, value)` pairs.
         """
-        for end, start, value in self.find_serialized(self.key_serde.serialize(key), earliest_end, latest_start):
-            yield Windowed(key, Window(start, end)), self.value_serde.deserialize(value)
+        found = self.find_serialized(self.key_serde.serialize(key), earliest_end, latest_start)
+        return ((Windowed(key, Window(start, end)), self.value_serde.deserialize(value)) for end, start, value in found)
 
     def find_serialized(self, key: bytes, earliest_end: int, latest_start: int) -> list[tuple[int, int, bytes]]:
         """Like `find_sessions`, with bytes, as `(end, start, value)`. For internal use."""
@@ -364,19 +382,20 @@ class SessionStore(_Windows[K, V]):
             first: The earliest session end, inclusive.
             last: The latest session end, inclusive.
 
-        Yields:
-            `(windowed key, value)` pairs.
+        Returns:
+            An iterator of `(windowed key, value)` pairs.
         """
-        found: Iterable[tuple[bytes, int, int, bytes | None]] = self._engine.find_ended(first, last)
+        rows = self._engine.find_ended(first, last)
+        found: Iterable[Any] = (((end, start, key), value) for key, start, end, value in rows)
         if self._cache is not None and self._cache.entries:
-            merged = {(end, start, key): value for key, start, end, value in found}
-            for (key, end, start), entry in self._cache.entries.items():
-                if first <= end <= last:
-                    merged[end, start, key] = entry[0]
-            found = [(key, start, end, value) for (end, start, key), value in sorted(merged.items())]
-        for key, start, end, value in found:
-            if value is not None:
-                yield Windowed(self.key_serde.deserialize(key), Window(start, end)), self.value_serde.deserialize(value)
+            cached = self._cache.entries.items()
+            updates = {(end, start, key): entry[0] for (key, end, start), entry in cached if first <= end <= last}
+            found = with_updates(found, updates)
+        return (
+            (Windowed(self.key_serde.deserialize(key), Window(start, end)), self.value_serde.deserialize(value))
+            for (end, start, key), value in found
+            if value is not None
+        )
 
     def _write(self, key: bytes, start: int, end: int, value: bytes | None, timestamp: int) -> None:
         self._engine.put(key, start, end, value)
