@@ -11,7 +11,8 @@ from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from itertools import chain
 from pathlib import Path
-from typing import Any, Final, TypeAlias
+from typing import Any, Final, NoReturn, TypeAlias
+from weakref import ref
 
 from ottla._native import RowBuffer
 from ottla.streams.errors import StorageError, TaskCorruptedError
@@ -23,13 +24,12 @@ from ottla.streams.runtime.disk_windows import (
     TimedTable,
     WindowsByKey,
 )
+from ottla.streams.runtime.scans import Pages, read_page
 from ottla.streams.stores.engine import LATEST
 
 FILE_NAME: Final = "state.db"
 _BEFORE_TIME: Final = -1
 _MAX: Final = (1 << 63) - 1
-_ROWS_FIRST: Final = 256
-"""A range scan reads this many rows first, and all the rest only if the caller iterates past them."""
 _BUFFERED_BYTES: Final = 200
 """Python's memory overhead for a buffered version."""
 _INSERT_ROWS: Final = 200
@@ -71,6 +71,8 @@ class TaskDatabase:
         )
         self._connection, self._cursor = connection, connection.cursor()
         self._failure: StorageError | None = None
+        self._scans: set[ref[Pages]] = set()
+        """The iterators that are in use and have an open cursor."""
         connection.execute("PRAGMA journal_mode=WAL")
         connection.execute("PRAGMA synchronous=NORMAL")
         connection.execute("BEGIN")
@@ -92,13 +94,37 @@ class TaskDatabase:
         if self._failure is not None:
             raise self._failure
         try:
+            if self._scans and not statement.startswith("SELECT"):
+                self._detach_scans()
             cursor = self._cursor.executemany(statement, values) if many else self._cursor.execute(statement, values)
             return cursor.fetchone() if one else cursor.fetchall()
+        except (sqlite3.Error, OSError) as error:
+            self._fail(error)
+
+    def scan(self, query: str, values: Any = ()) -> Iterator[Any]:
+        """Iterate over the rows that a query has now. Their last column must be bytes. Raises StorageError."""
+        if self._failure is not None:
+            raise self._failure
+        try:
+            rows, has_more = read_page(cursor := self._connection.execute(query, values))
         except sqlite3.Error as error:
-            text = f"{self._node}: the stores in {self.directory} ({', '.join(sorted(self.stores))}) failed: {error}"
-            is_corrupt = getattr(error, "sqlite_errorcode", 0) & 0xFF in (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB)
-            self._failure = (TaskCorruptedError if is_corrupt else StorageError)(text, node=self._node)
-            raise self._failure from error
+            self._fail(error)
+        if not has_more:
+            return iter(rows)
+        pages = Pages(cursor, self._fail)
+        self._scans.add(ref(pages, self._scans.discard))
+        return chain(rows, chain.from_iterable(pages))
+
+    def _detach_scans(self) -> None:
+        while self._scans:
+            if (pages := self._scans.pop()()) is not None:
+                pages.detach(self.directory)
+
+    def _fail(self, error: Exception) -> NoReturn:
+        text = f"{self._node}: the stores in {self.directory} ({', '.join(sorted(self.stores))}) failed: {error}"
+        is_corrupt = getattr(error, "sqlite_errorcode", 0) & 0xFF in (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB)
+        self._failure = self._failure or (TaskCorruptedError if is_corrupt else StorageError)(text, node=self._node)
+        raise self._failure from error
 
     def insert(self, table: str, width: int, values: list[Any], blobs: tuple[int, ...] = ()) -> None:
         """Insert or replace rows of `width` values each. One statement takes many rows, which halves their cost.
@@ -210,7 +236,7 @@ class TaskDatabase:
 
     def key_values(self, name: str) -> DiskKeyValues:
         self.stores.add(name)
-        self._buffered.append(engine := DiskKeyValues(self, _table(name)))
+        self._buffered.append(engine := DiskKeyValues(self, self._table(name)))
         return engine
 
     def windows(
@@ -225,7 +251,7 @@ class TaskDatabase:
     ) -> AlignedWindows | DuplicateWindows | WindowsByKey:
         self.stores.add(name)
         engine: AlignedWindows | DuplicateWindows | WindowsByKey
-        table, clock = _table(name), self._clock(name)
+        table, clock = self._table(name), self._clock(name)
         if duplicates:
             engine = DuplicateWindows(
                 self, table, retention_ms, clock=clock, size_ms=size_ms, counts_deletes=counts_deletes
@@ -243,20 +269,22 @@ class TaskDatabase:
         self, name: str, retention_ms: int, *, ended_by_key: bool = False, segment_ms: int = 0
     ) -> DiskSessions:
         self.stores.add(name)
-        engine = self._timed[name] = DiskSessions(self, _table(name), retention_ms, clock=self._clock(name))
+        engine = self._timed[name] = DiskSessions(self, self._table(name), retention_ms, clock=self._clock(name))
         self._buffered.append(engine)
         return engine
 
     def versions(self, name: str, retention_ms: int, *, loses_deletes: bool = False) -> DiskVersions:
         self.stores.add(name)
-        engine = self._timed[name] = DiskVersions(self, _table(name), retention_ms, clock=self._clock(name))
+        engine = self._timed[name] = DiskVersions(self, self._table(name), retention_ms, clock=self._clock(name))
         self._buffered.append(engine)
         return engine
 
-
-def _table(name: str) -> str:
-    quoted = name.replace('"', '""')
-    return f'"store {quoted}"'
+    def _table(self, name: str) -> str:
+        """The quoted name of a store's table. SQLite ignores the case of names, so one may need a suffix."""
+        table, query = f"store {name}", "SELECT name FROM sqlite_master WHERE name = ? COLLATE NOCASE"
+        while (taken := self.execute(query, (table,))) and taken[0][0] != table:
+            table += "+"
+        return '"' + table.replace('"', '""') + '"'
 
 
 class DiskKeyValues:
@@ -328,32 +356,20 @@ class DiskKeyValues:
         self._rows = RowBuffer()
 
     def first_key(self) -> bytes | None:
-        return next((key for key, _ in self._select([], False, 1)), None)
+        self.flush()
+        rows = self._execute(f"SELECT key FROM {self._table} ORDER BY key LIMIT 1")
+        return rows[0][0] if rows else None
 
     def range(self, first: bytes | None, last: bytes | None, *, reverse: bool = False) -> Iterator[tuple[bytes, bytes]]:
-        """Reads the first rows immediately, and the rest on demand."""
-        bounds = [("key >= ?", first), ("key <= ?", last)]
-        rows = self._select(bounds, reverse, _ROWS_FIRST)
-        if len(rows) < _ROWS_FIRST:
-            return iter(rows)
-        bounds.append(("key < ?" if reverse else "key > ?", rows[-1][0]))
-        return chain(rows, _later(lambda: self._select(bounds, reverse, -1)))
-
-    def _select(self, bounds: list[tuple[str, bytes | None]], reverse: bool, limit: int) -> list[tuple[bytes, bytes]]:
         self.flush()
-        given = [(test, bound) for test, bound in bounds if bound is not None]
-        where = " AND ".join(test for test, _ in given) or "1"
-        order = "DESC" if reverse else "ASC"
-        query = f"SELECT key, value FROM {self._table} WHERE {where} ORDER BY key {order} LIMIT {limit}"
-        return list(self._execute(query, [bound for _, bound in given]))
+        given = {test: bound for test, bound in (("key >= ?", first), ("key <= ?", last)) if bound is not None}
+        where, order = " AND ".join(given) or "1", "DESC" if reverse else "ASC"
+        query = f"SELECT key, value FROM {self._table} WHERE {where} ORDER BY key {order}"
+        return self._database.scan(query, list(given.values()))
 
     def __len__(self) -> int:
         self.flush()
         return int(self._execute(f"SELECT COUNT(*) FROM {self._table}", one=True)[0])
-
-
-def _later(read: Any) -> Iterator[tuple[bytes, bytes]]:
-    yield from read()
 
 
 class DiskVersions:
@@ -456,5 +472,5 @@ class DiskVersions:
 
     def latest(self) -> Iterator[tuple[bytes, int, bytes]]:
         self.flush()
-        query = f"SELECT key, MAX(time), value FROM {self._table} GROUP BY key ORDER BY key"
-        return iter([row for row in self._execute(query) if row[2] is not None])
+        query = f"SELECT key, MAX(time), value FROM {self._table} GROUP BY key"
+        return self._database.scan(f"{query} HAVING value IS NOT NULL ORDER BY key")

@@ -44,6 +44,8 @@ class Database(Protocol):
 
     def execute(self, statement: str, values: Any = (), *, many: bool = False, one: bool = False) -> Any: ...
 
+    def scan(self, query: str, values: Any = ()) -> Iterator[Any]: ...
+
     def insert(self, table: str, width: int, values: list[Any], blobs: tuple[int, ...] = ()) -> None: ...
 
     def reserve(self, size_bytes: int) -> None: ...
@@ -166,7 +168,7 @@ class TimedTable:
         """Write the pending rows, and drop some old ones from memory."""
         raise NotImplementedError
 
-    def _read_by_key(self, query: str, values: tuple[Any, ...], first: int, last: int) -> Any:
+    def _read_by_key(self, query: str, values: tuple[Any, ...], first: int, last: int) -> Iterator[Any]:
         """Run a query for one key's rows in a time range. Writing an index costs more than scanning now and then."""
         if self._scans < _SCANS_MAX:
             self._scans += max(_SCAN_MIN, (min(last, self.clock) - first) / max(self._retention_ms, 1))
@@ -175,11 +177,11 @@ class TimedTable:
                 self._execute(f"CREATE INDEX IF NOT EXISTS {index} ON {self._table} (key, {self._columns[0]})")
         return self._read(query, values, last)
 
-    def _read(self, query: str, values: tuple[Any, ...], last: int) -> Any:
+    def _read(self, query: str, values: tuple[Any, ...], last: int) -> Iterator[Any]:
         """Run a query for rows up to the time `last`."""
         if self._dirty_from <= last:
             self.flush()
-        return self._execute(query, values)
+        return self._database.scan(query, values)
 
     def _get_old(self, primary: tuple[Any, Any, Any]) -> bytes | None:
         """Read a row before `_recent_from`."""
@@ -275,10 +277,11 @@ class DiskWindows(TimedTable):
 
     def fetch_all(self, first: int, last: int) -> Iterator[tuple[int, bytes, bytes]]:
         query = f"SELECT start, key, value FROM {self._table} WHERE start BETWEEN ? AND ? ORDER BY start, key, number"
-        return iter(self._read(query, (max(first, self._expired + 1), min(last, _MAX)), last))
+        return self._read(query, (max(first, self._expired + 1), min(last, _MAX)), last)
 
-    def _fetch_old(self, key: bytes, first: int, last: int) -> Any:
-        query = f"SELECT start, value FROM {self._table} WHERE key = ? AND start BETWEEN ? AND ? ORDER BY start, number"
+    def _fetch_old(self, key: bytes, first: int, last: int, reverse: bool) -> Iterator[tuple[int, bytes]]:
+        order = "start DESC, number DESC" if reverse else "start, number"
+        query = f"SELECT start, value FROM {self._table} WHERE key = ? AND start BETWEEN ? AND ? ORDER BY {order}"
         return self._read_by_key(query, (key, first, min(last, _MAX)), first, min(last, _MAX))
 
 
@@ -304,11 +307,10 @@ class WindowsByKey(RecentRows, DiskWindows):
         if first <= self._expired:
             first = self._expired + 1
         if first < self._recent_from:
-            found = self._fetch_old(key, first, last)
-        elif (rows := self._rows.get(key)) is None or rows[-1][0] < first:
+            return self._fetch_old(key, first, last, reverse)
+        if (rows := self._rows.get(key)) is None or rows[-1][0] < first:
             return _NOTHING
-        else:
-            found = [(row[0], row[2]) for row in rows[bisect_left(rows, (first,)) : bisect_left(rows, (last + 1,))]]
+        found = [(row[0], row[2]) for row in rows[bisect_left(rows, (first,)) : bisect_left(rows, (last + 1,))]]
         return reversed(found) if reverse else iter(found)
 
 
@@ -422,10 +424,9 @@ class AlignedWindows(_Segments):
 
     def fetch(self, key: bytes, first: int, last: int, *, reverse: bool = False) -> Iterator[tuple[int, bytes]]:
         if (first := max(first, self._expired + 1)) < self._recent_from:
-            found = self._fetch_old(key, first, last)
-        else:
-            windows = [(start, window.get(key)) for start, window in self._segments.items() if first <= start <= last]
-            found = sorted(row for row in windows if row[1] is not None)
+            return self._fetch_old(key, first, last, reverse)
+        windows = [(start, window.get(key)) for start, window in self._segments.items() if first <= start <= last]
+        found: list[Any] = sorted(row for row in windows if row[1] is not None)
         return reversed(found) if reverse else iter(found)
 
 
@@ -479,25 +480,25 @@ class DuplicateWindows(_Segments):
         if first <= self._expired:
             first = self._expired + 1
         if first < self._recent_from:
-            found = self._fetch_old(key, first, last)
-        else:
-            found, segments, step = [], self._segments, self._segment_ms
-            time, end = first - first % step, last if last < self.clock else self.clock
-            while time <= end:
-                segment = segments.get(time)
-                time += step
-                if segment is None:
-                    if end - time > 8 * step:  # skip a long gap
-                        time = min(filter(time.__le__, segments), default=end + 1)
-                    continue
-                if (rows := segment.get(key)) is None:
-                    continue
-                if len(rows) > 1:
-                    found += rows[bisect_left(rows, first, key=_first) : bisect_right(rows, last, key=_first)]
-                elif first <= rows[0][0] <= last:
-                    found += rows
-            if not found:
-                return _NOTHING
+            return self._fetch_old(key, first, last, reverse)
+        found: list[tuple[int, bytes]]
+        found, segments, step = [], self._segments, self._segment_ms
+        time, end = first - first % step, last if last < self.clock else self.clock
+        while time <= end:
+            segment = segments.get(time)
+            time += step
+            if segment is None:
+                if end - time > 8 * step:  # skip a long gap
+                    time = min(filter(time.__le__, segments), default=end + 1)
+                continue
+            if (rows := segment.get(key)) is None:
+                continue
+            if len(rows) > 1:
+                found += rows[bisect_left(rows, first, key=_first) : bisect_right(rows, last, key=_first)]
+            elif first <= rows[0][0] <= last:
+                found += rows
+        if not found:
+            return _NOTHING
         return reversed(found) if reverse else iter(found)
 
 
@@ -539,4 +540,4 @@ class DiskSessions(RecentRows):
     def find_ended(self, first: int, last: int) -> Iterator[tuple[bytes, int, int, bytes]]:
         query = f"SELECT key, started, ended, value FROM {self._table} WHERE ended BETWEEN ? AND ?"
         bounds = (max(first, self._expired + 1), min(last, _MAX))
-        return iter(self._read(query + " ORDER BY ended, started, key", bounds, last))
+        return self._read(query + " ORDER BY ended, started, key", bounds, last)
