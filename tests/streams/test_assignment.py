@@ -26,7 +26,14 @@ from ottla.streams.runtime.assignment import (
     encode_state,
 )
 from ottla.streams.runtime.layout import Layout, TaskId, plan_layout
-from ottla.streams.runtime.offset_metadata import changelog_marker, decode_times, encode_times, window_marker
+from ottla.streams.runtime.offset_metadata import (
+    changelog_marker,
+    decode_times,
+    encode_times,
+    part_count,
+    window_marker,
+    with_parts,
+)
 
 TASKS = [TaskId(0, partition) for partition in range(4)]
 CONFIG = StreamsConfig.parse({"application.id": "app"})
@@ -172,18 +179,24 @@ def test_patterns_find_their_topics() -> None:
 
 def test_stream_times_are_stored_in_offset_metadata() -> None:
     times = {"in": 5, "other": 7, "node/time": 9}
-    text = encode_times("in", times)
+    text = encode_times(["in"], times)[0]["in"]
     assert decode_times("in", text) == {"in": 5, "node/time": 9}
     assert decode_times("in", "AQAAAAAAAAAF") == {"in": 5}  # the format of Kafka Streams before 3.5
     assert decode_times("in", "something else") == {}
 
 
-@pytest.mark.parametrize("stores", [30, 70, 200])
+@pytest.mark.parametrize("stores", [30, 70, 200, 5_000])
 def test_the_clocks_and_markers_of_many_stores_fit_the_offset_metadata(stores: int) -> None:
     names = [f"KSTREAM-AGGREGATE-{number:010}" for number in range(stores)]
     clocks = {f"{name}/{clock}": 1_800_000_000_000 + n for n, name in enumerate(names) for clock in ("time", "closed")}
     markers = {window_marker(name): 60_000 for name in names}
     markers |= dict(changelog_marker("cluster", name, uuid.uuid5(uuid.NAMESPACE_DNS, name)) for name in names)
-    text = encode_times("in", {"in": 5} | clocks | markers)
-    assert (len(text) <= 4096) == (stores <= 70)
+    metadata, parts = encode_times(["in"], {"in": 5} | clocks | markers)
+    text = metadata["in"]
+    assert max(map(len, [text, *parts])) <= 4096
+    assert part_count(text) == len(parts)
+    assert bool(parts) == (stores > 70)
+    if parts:
+        assert with_parts(text, parts[:-1]) is None
+        text = with_parts(text, parts) or ""
     assert decode_times("in", text) == {"in": 5} | clocks | markers

@@ -237,9 +237,9 @@ class ThreadClient:
             await self._woken.wait()
             tasks.cancel_scope.cancel()
 
-    def positions(self) -> dict[TopicPartition, int]:
-        """For each input partition, the offset after the last polled record."""
-        return {partition: offset.offset for partition, offset in self._inputs.positions().items()}
+    def positions(self) -> dict[TopicPartition, OffsetAndMetadata]:
+        """For each input partition, the offset after the last polled record, and that record's leader epoch."""
+        return self._inputs.positions()
 
     # ---- offsets ----
 

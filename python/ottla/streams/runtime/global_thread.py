@@ -141,5 +141,7 @@ class GlobalThread:
             task.collector.take_rows()
         if not self._environment.has_global_stores.is_set():
             positions = bridge.call(self._client.positions)
-            if all(positions.get(partition, 0) >= end for partition, end in ends.items()):
+            if all(
+                (positions[partition].offset if partition in positions else 0) >= end for partition, end in ends.items()
+            ):
                 self._environment.has_global_stores.set()

@@ -14,6 +14,7 @@ from ottla._common.topic_partition import TopicPartition
 from ottla.streams.config import StreamsConfig
 from ottla.streams.errors import StreamsError, TopologyError
 from ottla.streams.node_specs import SinkSpec, SourceSpec
+from ottla.streams.runtime.offset_metadata import is_clocks_topic
 from ottla.streams.topology import Topology, united
 
 
@@ -69,6 +70,7 @@ def plan_layout(topology: Topology, config: StreamsConfig, counts: Mapping[str, 
     """
     known = dict(counts)
     own = {topic.name for topic in topology.internal_topics(config)}
+    own |= {topic for topic in counts if is_clocks_topic(config.application_id, topic)}
     if config.dead_letter_topic is not None:
         own.add(config.dead_letter_topic)
     matched = {

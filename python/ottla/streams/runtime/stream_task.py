@@ -22,8 +22,9 @@ from ottla.streams.runtime.client import Changelog, Polled
 from ottla.streams.runtime.disk import TaskDatabase
 from ottla.streams.runtime.environment import Environment, Restoration
 from ottla.streams.runtime.layout import TaskId
-from ottla.streams.runtime.offset_metadata import decode_times, encode_times, window_marker
+from ottla.streams.runtime.offset_metadata import clocks_topic, decode_times, encode_times, window_marker
 from ottla.streams.stores.cache import CacheBudget
+from ottla.streams.stores.windowed import WindowStore
 
 IDLE_CHECKPOINT_MS: Final = 30_000
 """How often an idle task records that its stores are still current."""
@@ -72,6 +73,8 @@ class StreamTask:
         self._is_unsaved = False
         """Whether the stores are consistent with `positions`, and ahead of the local file."""
         self._times: dict[str, int] = {}
+        self._epochs: dict[TopicPartition, int] = {}
+        """The leader epochs of the offsets that the task has started from."""
         self._restored_records = 0
         self._logged_drops: dict[tuple[str, str], tuple[int, int]] = {}
         """By (node, reason): the count at the last warning, and the earliest time of the next one."""
@@ -118,6 +121,7 @@ class StreamTask:
         """Open the local file if it is usable, or else a snapshot, or else an empty database."""
         environment = self._environment
         facts = {f"id of {p.topic}": found.topic_id for p, found in changelogs.items()}
+        facts["application"] = environment.settings.application_id  # a file system may ignore the case of its directory
         facts |= {f"history of {p.topic}": str(found.restores) for p, found in changelogs.items()}
         facts |= {f"format of {store}": environment.store_format(store) for store in environment.stores(self.task_id)}
         database = self._database = TaskDatabase(directory, node=node)
@@ -175,7 +179,7 @@ class StreamTask:
         self._save_at_ms = self._began_ms + RESTORE_SAVE_INTERVAL_MS
         for partition in self.inputs:
             if (offset := committed.get(partition)) is not None:
-                self.committed[partition] = offset.offset
+                self.committed[partition], self._epochs[partition] = offset.offset, offset.leader_epoch
                 for name, known_ms in decode_times(partition.topic, offset.metadata).items():
                     self._times[name] = max(known_ms, self._times.get(name, known_ms))
 
@@ -220,6 +224,9 @@ class StreamTask:
         self.checkpoint()
         self._save_at_ms = 0  # the first commit saves what was restored
         self.task.context.set_wall_clock(wall_ms())
+        for partition, position in self.positions.items():
+            if isinstance(store := self.task.state.stores[self.task.state.changelogs[partition.topic]], WindowStore):
+                store.number_after(position)
         self.task.open()
         self.task.restore_times(self._times)
         self.is_running = True
@@ -249,20 +256,26 @@ class StreamTask:
         """Only stores that a changelog can restore may be ahead of the local file."""
         return now_ms() >= self._save_at_ms or not database.stores <= set(self.task.state.changelogs.values())
 
-    def next_offsets(self, positions: Mapping[TopicPartition, int]) -> dict[TopicPartition, OffsetAndMetadata]:
-        """The offsets to commit, given the consumer's positions.
+    def next_offsets(
+        self, positions: Mapping[TopicPartition, OffsetAndMetadata]
+    ) -> dict[TopicPartition, OffsetAndMetadata]:
+        """The offsets to commit, given the consumer's positions. Those that are not inputs carry parts of the clocks.
 
         Unchanged offsets are included, so that the group coordinator can reject a member that has lost the task even if
         only a punctuation produced output.
         """
-        queues, times = self.task.inputs.queues, self.task.times()
-        times |= self._markers
+        queues = self.task.inputs.queues
+        metadata, parts = encode_times([p.topic for p in self.inputs], self.task.times() | self._markers)
         offsets: dict[TopicPartition, OffsetAndMetadata] = {}
         for partition in self.inputs:
-            queue = queues.get(partition.topic)
-            offset = queue.first_offset() if queue else positions.get(partition)
-            if offset is not None:
-                offsets[partition] = OffsetAndMetadata(offset, metadata=encode_times(partition.topic, times))
+            if (position := positions.get(partition)) is not None:
+                # The epoch of the last polled record names the history of those before it too.
+                epoch = position.leader_epoch if position.leader_epoch >= 0 else self._epochs.get(partition, -1)
+                offset = queue.first_offset() if (queue := queues.get(partition.topic)) else position.offset
+                offsets[partition] = OffsetAndMetadata(offset, epoch, metadata[partition.topic])
+        for number, part in enumerate(parts):
+            topic = clocks_topic(self._environment.settings.application_id, self.task_id, number)
+            offsets[TopicPartition(topic, 0)] = OffsetAndMetadata(0, metadata=part)
         return offsets
 
     def checkpoint(self) -> None:

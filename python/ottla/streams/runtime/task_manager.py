@@ -9,7 +9,7 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 from typing import Any, Final
 
-from ottla.client import OffsetAndMetadata, TopicPartition
+from ottla.client import NewTopic, OffsetAndMetadata, TopicPartition
 from ottla.client.lowlevel import now_ms
 from ottla.errors import KafkaError
 from ottla.streams.errors import StreamsError
@@ -17,7 +17,7 @@ from ottla.streams.runtime.assignment import Share
 from ottla.streams.runtime.client import Changelog, Polled, ThreadClient
 from ottla.streams.runtime.environment import Environment
 from ottla.streams.runtime.layout import TaskId
-from ottla.streams.runtime.offset_metadata import decode_times, window_marker
+from ottla.streams.runtime.offset_metadata import clocks_topic, decode_times, part_count, window_marker, with_parts
 from ottla.streams.runtime.stream_task import StreamTask
 from ottla.streams.stores.cache import CacheBudget
 
@@ -37,6 +37,7 @@ class TaskManager:
         """Warm-up tasks that have not caught up yet."""
         self._limits_at_ms = 0
         self._newer_topics: dict[str, int] = {}
+        self._clock_topics: set[str] = set()
 
     @property
     def running(self) -> list[StreamTask]:
@@ -69,6 +70,7 @@ class TaskManager:
         found = self._call(self._client.changelogs, [p for each in partitions.values() for p in each])
         for task_id, own in partitions.items():
             changelogs = {partition: found[partition] for partition in own}
+            committed |= self._with_clock_parts(task_id, committed, is_active=task_id in starting)
             self._check_changelogs(task_id, changelogs, committed)
             if task_id in starting:
                 for partition in changelogs.keys() & known[task_id]:
@@ -89,6 +91,35 @@ class TaskManager:
             else:
                 environment.on_standby("started", self.tasks[task_id].restoration())
         self._run_restored()
+
+    def create_clock_topics(self, topics: set[str]) -> None:
+        """Create those topics for the parts of clocks that do not exist yet."""
+        for name in sorted(topics - self._clock_topics):
+            if name not in self._environment.layout.counts:
+                factor = self._environment.settings.replication_factor
+                self._call(self._client.create_topic, NewTopic(name=name, partitions=1, replication_factor=factor))
+            self._clock_topics.add(name)
+
+    def _with_clock_parts(
+        self, task_id: TaskId, committed: Mapping[TopicPartition, OffsetAndMetadata], *, is_active: bool
+    ) -> dict[TopicPartition, OffsetAndMetadata]:
+        """The task's offsets whose metadata was split, with all of it. A standby may race with the next commit."""
+        application_id, joined = self._environment.settings.application_id, {}
+        for source in committed.keys() & self._environment.layout.inputs[task_id]:
+            offset = committed[source]
+            names = [clocks_topic(application_id, task_id, number) for number in range(part_count(offset.metadata))]
+            if not names:
+                continue
+            parts = [TopicPartition(name, 0) for name in names]
+            found = self._call(self._client.committed, parts, is_active)
+            if (whole := with_parts(offset.metadata, [found[p].metadata for p in parts if p in found])) is not None:
+                joined[source] = OffsetAndMetadata(offset.offset, offset.leader_epoch, whole)
+            elif is_active:
+                raise StreamsError(
+                    f"task {task_id} has lost its clocks, which are committed with the offsets of {', '.join(names)}. "
+                    f"Was one deleted? `ottla streams reset {application_id}` rebuilds the state from the input."
+                )
+        return joined
 
     def _check_changelogs(
         self,

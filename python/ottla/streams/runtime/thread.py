@@ -72,13 +72,11 @@ def _is_corruption(error: BaseException | None) -> bool:
     return error is not None and (isinstance(error, TaskCorruptedError) or _is_corruption(error.__cause__))
 
 
-def _clocks_too_large(tasks: list[StreamTask], offsets: Mapping[TopicPartition, OffsetAndMetadata]) -> StreamsError:
-    largest = max(offsets, key=lambda partition: len(offsets[partition].metadata))
-    task, size_bytes = next(task for task in tasks if largest in task.inputs), len(offsets[largest].metadata)
+def _clocks_too_large(offsets: Mapping[TopicPartition, OffsetAndMetadata]) -> StreamsError:
+    size_bytes = max(len(offset.metadata) for offset in offsets.values())
     return StreamsError(
-        f"task {task.task_id} cannot commit: the clocks of its {len(task.task.state.stores)} stores take {size_bytes} "
-        f"bytes of offset metadata. Raise the brokers' offset.metadata.max.bytes to at least {2 * size_bytes}, or "
-        "split the task with `repartition`."
+        f"the clocks of a task take {size_bytes} bytes of offset metadata, which the broker rejects. Set the brokers' "
+        "offset.metadata.max.bytes to at least its default, 4096."
     )
 
 
@@ -461,12 +459,13 @@ class StreamThread:
         if due:
             positions = self._call(self._client.positions)
             offsets = {p: offset for task in due for p, offset in task.next_offsets(positions).items()}
+            self._manager.create_clock_topics({p.topic for p in offsets.keys() - positions.keys()})
             identity = self._call(self._group.identity)
             try:
                 self._producer.commit(self._client, offsets, identity)
             except KafkaError as error:
                 if error.code is ErrorCode.OFFSET_METADATA_TOO_LARGE:
-                    raise _clocks_too_large(due, offsets) from error
+                    raise _clocks_too_large(offsets) from error
                 # In a streams group, a heartbeat may advance the member epoch while the tasks stay the same.
                 is_stale = error.code in (ErrorCode.ILLEGAL_GENERATION, ErrorCode.STALE_MEMBER_EPOCH)
                 if not is_stale or (newer := self._call(partial(self._group.identity, refresh=True))) == identity:
