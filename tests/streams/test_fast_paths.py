@@ -62,7 +62,7 @@ def fetched(topic: str, records: list[InputRecord]) -> RecordSlice:
 @pytest.mark.parametrize("value", VALUES, ids=repr)
 def test_json_is_written_and_read_as_by_the_json_module(value: Any) -> None:
     data = serdes.JSON.serialize(value)
-    assert data == json.dumps(value, separators=(",", ":"), ensure_ascii=False).encode()
+    assert data == json.dumps(value, separators=(",", ":"), ensure_ascii=False).replace("Infinity", "1e999").encode()
     assert repr(serdes.JSON.deserialize(data)) == repr(json.loads(data))
 
 
@@ -83,8 +83,6 @@ def test_json_accepts_and_rejects_what_the_json_module_does() -> None:
     for value in (b"", {1}, datetime.date.min):
         with pytest.raises(TypeError):
             serdes.JSON.serialize({"a": value})
-    with pytest.raises(UnicodeEncodeError):
-        serdes.JSON.serialize({"a": "\ud800"})
     circular: list[Any] = []
     circular.append(circular)
     for value in (circular, float("nan")):

@@ -1,8 +1,9 @@
-"""JSON with exactly the results of the `json` module, in a fraction of its time."""
+"""JSON with the results of the `json` module, in a fraction of its time."""
 
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Callable
 from typing import Any, Final
 
@@ -12,6 +13,7 @@ from ottla._native import JsonEncoder
 
 strict_loads: Final = msgspec.json.Decoder().decode
 """Has the results of `loads` without its Python frame, but rejects some input that `loads` accepts."""
+_STRING_OR_CONSTANT: Final = re.compile(r'("(?:[^"\\]|\\.)*+")|Infinity|NaN')
 
 
 def loads(data: bytes) -> Any:
@@ -22,11 +24,12 @@ def loads(data: bytes) -> Any:
         return json.loads(data)
 
 
-def encoder(*, allow_nan: bool, remedy: str = "") -> Callable[[Any], bytes]:
+def encoder(*, allow_nan: bool, nan: str = "NaN", remedy: str = "") -> Callable[[Any], bytes]:
     """Create a function that writes compact UTF-8 JSON. `remedy` ends its `TypeError` for an object that JSON lacks.
 
     The extension writes plain values. The rest goes to one instance of the C encoder that `JSONEncoder.encode` creates
-    for every call.
+    for every call. Unlike `json.dumps`, it writes what `loads` has read from valid JSON as valid JSON: with
+    `allow_nan`, an infinity is 1e999. `nan` is the text for NaN.
     """
 
     def reject(value: Any) -> Any:
@@ -40,8 +43,11 @@ def encoder(*, allow_nan: bool, remedy: str = "") -> Callable[[Any], bytes]:
 
     def dumps(value: Any) -> bytes:
         try:
-            return "".join(chunks(value, 0)).encode()
+            text = "".join(chunks(value, 0))
         except RecursionError:
-            return general.encode(value).encode()  # only the general encoder detects circular references
+            text = general.encode(value)  # only the general encoder detects circular references
+        if allow_nan and ("Infinity" in text or "NaN" in text):
+            text = _STRING_OR_CONSTANT.sub(lambda found: found[1] or (nan if found[0] == "NaN" else "1e999"), text)
+        return text.encode(errors="backslashreplace")  # for a lone surrogate, that is JSON's escape
 
     return JsonEncoder(dumps)

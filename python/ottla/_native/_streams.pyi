@@ -95,6 +95,12 @@ class SourceRun:
     def time(self) -> int:
         """The highest timestamp so far."""
 
+def encode_text(text: str, /) -> bytes:
+    """Like `str.encode` with `errors="surrogatepass"`."""
+
+def decode_text(data: bytes, /) -> str:
+    """Like `bytes.decode` with `errors="surrogatepass"`."""
+
 def append_rows(
     rows: list[Any],
     records: Iterable[_Record],

@@ -11,6 +11,7 @@ from struct import error as StructError
 from typing import Any, Final, TypeVar
 
 from ottla._common import fast_json
+from ottla._native import decode_text, encode_text
 from ottla.client.serializers import Serde as Serde  # noqa: PLC0414  # a public name of this module
 from ottla.streams.errors import SerializationError
 from ottla.streams.records import Change
@@ -64,8 +65,8 @@ def _same(value: bytes) -> bytes:
 
 BYTES: Final[Serde[bytes]] = Serde(_same, bytes)
 """Passes bytes through unchanged."""
-STRING: Final[Serde[str]] = Serde(str.encode, bytes.decode)
-"""UTF-8. Accepts only `str`."""
+STRING: Final[Serde[str]] = Serde(encode_text, decode_text)
+"""UTF-8. Accepts only `str`. A lone surrogate, which a JSON string may have, is kept as three bytes (WTF-8)."""
 SHORT: Final[Serde[int]] = _number("a short", ">h")
 """A big-endian signed 16-bit integer."""
 INTEGER: Final[Serde[int]] = _number("an integer", ">i")
@@ -81,7 +82,7 @@ _REMEDY: Final = (
     "serializers.pydantic for a pydantic model"
 )
 JSON: Final[Serde[Any]] = Serde(fast_json.encoder(allow_nan=True, remedy=_REMEDY), fast_json.loads)
-"""Compact JSON in UTF-8, as the `json` module maps it."""
+"""Compact JSON in UTF-8, as the `json` module maps it. A number with a fraction or an exponent is a `float`."""
 LOSSLESS: Final = (STRING, JSON, LONG, BYTES, INTEGER, SHORT, DOUBLE)
 """The serdes that write the same bytes again after they have read them. For internal use."""
 

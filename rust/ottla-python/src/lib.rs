@@ -99,6 +99,8 @@ mod _native {
     #[pymodule_export]
     use crate::streams::row_buffer::RowBuffer;
     #[pymodule_export]
+    use crate::streams::serdes::{decode_text, encode_text};
+    #[pymodule_export]
     use crate::tls::{TlsClientSettings, TlsSession, TlsSettings};
 
     #[pyfunction]

@@ -77,14 +77,14 @@ class QueryServer:
         try:
             body = await request.body() if request.method == "POST" else None
             path, query = request.scope["raw_path"].decode(), request.scope["query_string"].decode()
-            options = {name: values[0] for name, values in parse_qs(query).items()}
+            options = {name: values[0] for name, values in parse_qs(query, errors="surrogatepass").items()}
             content = await trio.to_thread.run_sync(
                 self._execute, path, options, body, abandon_on_cancel=True, limiter=self._limiter
             )
         except StreamsError as error:
-            return PlainTextResponse(str(error), 404)
+            return PlainTextResponse(str(error).encode(errors="backslashreplace"), 404)
         except (ValueError, KeyError, TypeError, OverflowError, RecursionError, ClientDisconnect) as error:
-            return PlainTextResponse(f"invalid query: {error}", 400)
+            return PlainTextResponse(f"invalid query: {error}".encode(errors="backslashreplace"), 400)
         return Response(content, media_type="application/json")
 
     def _execute(self, path: str, options: dict[str, str], body: bytes | None) -> bytes:
@@ -93,7 +93,7 @@ class QueryServer:
             return json.dumps(self._status()).encode()
         if body is None and path in ("/stores", "/stores/"):
             return store_json.encode({"stores": self._interactive.stores()})
-        parts = [unquote(part) for part in path.split("/")[1:]]
+        parts = [unquote(part, errors="surrogatepass") for part in path.split("/")[1:]]
         if len(parts) not in (2, 3) or parts[0] != "stores":
             raise StreamsError(f"unknown path {path}: use /status, /stores, /stores/NAME or /stores/NAME/KEY")
         name, key = parts[1], parts[2] if len(parts) == 3 else None
@@ -117,7 +117,7 @@ def _query_of(shape: Any, key: str | None, options: dict[str, str]) -> Query:
                 return parsed
         if isinstance(shape.key_serde, SchemaKeySerde):
             return shape.key_serde.from_text(text.encode())
-        return shape.key_serde.deserialize(text.encode())
+        return shape.key_serde.deserialize(text.encode(errors="surrogatepass"))
 
     def accept(*names: str) -> None:
         if unknown := sorted(options.keys() - {*names, "standby"}):

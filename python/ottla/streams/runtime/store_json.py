@@ -7,6 +7,7 @@ from typing import Any, Final
 
 import msgspec
 
+from ottla._common import fast_json
 from ottla.streams.records import ValueAndTimestamp, VersionedRecord
 from ottla.streams.serdes import Serde
 from ottla.streams.stores.typed import KeyValueStore, TimestampedKeyValueStore, VersionedKeyValueStore
@@ -21,7 +22,7 @@ _KINDS: Final = {
     SessionStore: "session",
 }
 
-encode: Final = msgspec.json.encode
+encode: Final = fast_json.encoder(allow_nan=True, nan="null")
 
 
 def kind_of(store: Any) -> str | None:

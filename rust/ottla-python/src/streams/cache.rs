@@ -311,8 +311,8 @@ pub fn aggregate<'py>(how: Aggregation<'py>, records: &Bound<'py, PyAny>) -> PyR
             continue;
         }
         let (data, text) = (&mut None, key.cast_exact::<PyString>());
-        let bytes = match (&write_key, &text) {
-            (Serializer::Text(_), Ok(text)) => text.to_str()?.as_bytes(),
+        let bytes = match (&write_key, text.as_deref().map(PyStringMethods::to_str)) {
+            (Serializer::Text(_), Ok(Ok(text))) => text.as_bytes(),
             _ => data
                 .insert(write_key.write(&key, &mut scratch)?.cast_into::<PyBytes>()?)
                 .as_bytes(),
