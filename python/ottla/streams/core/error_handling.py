@@ -47,10 +47,13 @@ def should_fail(context: TaskContext, handler: ErrorHandler, node: str, error: E
         context.collector.rows.append(_dead_letter(context, topic, error))
     if verdict == "continue":
         context.drop(node, type(error).__name__)
-        context.last_skipped[node, type(error).__name__] = (
-            f"{location(at)}: {error}"[:500].encode(errors="backslashreplace").decode()
-        )
+        context.last_skipped[node, type(error).__name__] = _utf8(f"{location(at)}: {error}"[:500]).decode()
     return verdict != "continue"
+
+
+def _utf8(text: str) -> bytes:
+    """An error's text may quote a lone surrogate."""
+    return text.encode(errors="backslashreplace")
 
 
 def _dead_letter(context: TaskContext, topic: str, error: Exception) -> OutputRecord:
@@ -64,7 +67,7 @@ def _dead_letter(context: TaskContext, topic: str, error: Exception) -> OutputRe
         "offset": str(source.offset),
     }
     headers = tuple(
-        (_HEADER_PREFIX + key, None if text is None else text[:_HEADER_CHARACTERS_MAX].encode(errors="backslashreplace"))
+        (_HEADER_PREFIX + key, None if text is None else _utf8(text[:_HEADER_CHARACTERS_MAX]))
         for key, text in details.items()
     )
     original = context.headers if "dead-letters" in context.config._kafka_exact else source.headers

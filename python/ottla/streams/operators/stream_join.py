@@ -21,14 +21,17 @@ _IMMUTABLE: Final = frozenset({str, bytes, int, float, bool})
 class JoinWindow(Node):
     """Forwards each record to its side of the join, then stores it for the other side to find."""
 
-    __slots__ = ("is_joined", "source_serde", "store", "store_name")
+    __slots__ = ("content", "source_serde", "store", "store_name")
 
     def __init__(self, store_name: str) -> None:
         self.store_name = store_name
         self.source_serde: Serde[Any] | None = None
         """Set if this is the only child of a source. A store with the same serde can then keep the input's bytes."""
-        self.is_joined = True
-        """Cleared by the join if the joiner raises. If stored, the record would make its later partners fail too."""
+        self.content: bytes | None = None
+        """The current value, serialized. The join clears it if the joiner raises, so that the record is not stored.
+
+        It would make its later partners fail too.
+        """
 
     def open(self, context: TaskContext) -> None:
         super().open(context)
@@ -47,9 +50,9 @@ class JoinWindow(Node):
             content = serde.serialize(value)  # before the joiner can change the value
         if store.check_size is not None:
             store.check_size(store.key_serde.serialize(key), content)
-        self.is_joined = True
+        self.content = content
         self.forward(key, value, timestamp, headers)
-        if self.is_joined:
+        if self.content is content:
             store.append(key, timestamp, content, headers)
 
 
@@ -61,12 +64,10 @@ class _Joining(Node):
     window: JoinWindow
     """The parent."""
 
-    def _copier(self, value: Any) -> Callable[[], Any]:
-        """A function that returns the value for one call of the joiner, which may change it and return it."""
-        if type(value) in _IMMUTABLE:
-            return lambda: value
-        serde = self.window.store.value_serde
-        return partial(serde.deserialize, serde.serialize(value))
+    def _copy(self, value: Any) -> Any:
+        """The value for one of several calls of the joiner, which may change it and return it."""
+        window = self.window
+        return value if type(value) in _IMMUTABLE else window.store.value_serde.deserialize(window.content)
 
 
 class StreamJoin(_Joining):
@@ -143,8 +144,9 @@ class StreamJoin(_Joining):
             if len(found) == 1:
                 results = ((found[0][0], self._joiner(key, value, found[0][1])),)
             elif found:
-                copy = self._copier(value)
-                results = [(time, self._joiner(key, copy(), other)) for time, other in found]
+                results, final = [], len(found) - 1
+                for index, (time, other) in enumerate(found):
+                    results.append((time, self._joiner(key, value if index == final else self._copy(value), other)))
             elif (
                 self._outer
                 and value is not None
@@ -152,7 +154,7 @@ class StreamJoin(_Joining):
             ):
                 results = ((timestamp, self._joiner(key, value, None)),)
         except Exception:
-            self.window.is_joined = False
+            self.window.content = None
             raise
         if timestamp > clock.stream_time:  # noqa: PLR1730  # calling max() is several times slower
             clock.stream_time = timestamp
@@ -235,9 +237,9 @@ class SelfJoin(_Joining):
             self.context.drop(self.name, "null key or value")
             return
         try:
-            results = list(self._join(key, self._copier(value), timestamp))
+            results = list(self._join(key, partial(self._copy, value), timestamp))
         except Exception:
-            self.window.is_joined = False
+            self.window.content = None
             raise
         self.stream_time = max(self.stream_time, timestamp)
         for time, result in results:
