@@ -88,6 +88,12 @@ class WebhookWithBatches(Webhook):
     fast = ("kill-all", "rejected-none", "rejected-all")
 
 
+class WebhookInClassicGroup(WebhookWithBatches):
+    def settings(self, topic: str, address: str) -> dict[str, Any]:
+        group = {"consumer.override.group.protocol": "classic", "consumer.override.heartbeat.interval.ms": 100}
+        return super().settings(topic, address) | group
+
+
 class Mailbox:
     """An aiosmtpd handler."""
 

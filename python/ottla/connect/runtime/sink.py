@@ -190,7 +190,7 @@ class SinkRunner:
     async def run(self) -> None:
         """Run the task until it stops, or raise the error that fails it."""
         try:
-            await self._calls(self._task.start)
+            await self._context.stall.attempt("start", partial(self._calls, self._task.start))
             await self._subscribe()
             await self._worker.on_healthy()
             async with trio.open_nursery() as self._nursery:

@@ -118,7 +118,7 @@ class TopicSinkRunner:
         """Run the task until it stops, or raise the error that fails it."""
         try:
             with self._scope:
-                await self._calls(self._task.start)
+                await self._context.stall.attempt("start", partial(self._calls, self._task.start))
                 await self._request(self._follow_topic)
                 if self._worker is not None:
                     await self._worker.on_healthy()

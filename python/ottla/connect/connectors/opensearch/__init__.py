@@ -304,7 +304,11 @@ class OpenSearchSink(Connector[OpenSearchConfig]):
             cannot_prevent="a request that arrives late undoes newer updates",
             is_fenced=False,
         ),
-        Guarantee("exactly once", when="`key.ignore=true`"),
+        Guarantee(
+            "exactly once",
+            when="`key.ignore=true`",
+            cannot_prevent="with `key.ignore.id.strategy=none`, each redelivery repeats its documents",
+        ),
         Guarantee(
             "exactly once",
             when="a data stream",
