@@ -177,7 +177,7 @@ class Pages:
     async def metrics(self, request: Request) -> Response:
         """Return the state of this worker's tasks in Prometheus's text format. An Ottla extension."""
         runs = self._worker.tasks.items()
-        gauges = {
+        gauges: dict[str, dict[Any, float]] = {
             "failed": {task: int(run.is_failed) for task, run in runs},
             "stalled_seconds": {task: (now_ms() - (run.stalled_since_ms or now_ms())) / 1000 for task, run in runs},
         }

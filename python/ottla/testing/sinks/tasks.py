@@ -92,8 +92,8 @@ class Task:
     def evict(self) -> None:
         """Remove the task from its consumer group, as its session timeout would."""
         if self._member is not None:
-            member, self._member = self._member, None
-            trio.run(remove_dead_member, self.start["consumer"], *member)
+            (group_id, member_id), self._member = self._member, None
+            trio.run(remove_dead_member, self.start["consumer"], group_id, member_id)
 
     def close(self) -> None:
         """Kill the process, and wait for it to exit."""
