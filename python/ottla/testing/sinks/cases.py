@@ -61,10 +61,14 @@ def _after_late_write(trial: Trial) -> None:
 
 
 def backlog(trial: Trial) -> None:
-    """Three hours of records wait in three partitions, and `tasks.max` is 3."""
+    """Three hours of records wait in three partitions. `tasks.max` is 3, and two tasks join after a third of them."""
     trial.overrides.clear()
     trial.produce(trial.rig.backlog, step_ms=3 * 3_600_000 // trial.rig.backlog)
-    _start_and_finish(trial)
+    _last_round(trial)
+    task = trial.start()
+    trial.wait(lambda: task.has_ended or len(trial.uncommitted()) <= len(trial.sent) * 2 / 3, "the backlog stays")
+    trial.start_others()
+    _finish(trial)
 
 
 def _at_steps(trial: Trial, is_due: Callable[[Task], bool], interrupt: Callable[[Task], None]) -> Task | None:

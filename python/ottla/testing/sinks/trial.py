@@ -163,9 +163,13 @@ class Trial:
     # Tasks
 
     def start(self, on_step: Callable[[Task], None] = lambda _: None) -> Task:
-        """Start the connector's tasks in place of the current ones, and return the first."""
-        self.tasks = [self._start(number, on_step) for number in range(len(self._configs))]
+        """Start the connector's first task in place of the current ones."""
+        self.tasks = [self._start(0, on_step)]
         return self.tasks[0]
+
+    def start_others(self) -> None:
+        """Start the connector's other tasks, if it has any."""
+        self.tasks += map(self._start, range(1, len(self._configs)))
 
     def _start(self, number: int, on_step: Callable[[Task], None] = lambda _: None) -> Task:
         config = self._configs[number] | self.overrides
