@@ -230,3 +230,18 @@ def test_the_store_of_a_filter_has_the_serdes_of_its_parent() -> None:
     with TopologyTestDriver(builder.build()) as driver:
         driver.create_input_topic("in", serdes.LONG, serdes.BYTES).pipe_input(1, b"\xff")
         assert driver.get_state_store("kept").get(1).value == b"\xff"
+
+
+def test_a_joiner_may_change_an_argument_in_place() -> None:
+    def merge(order: dict[str, int], payment: dict[str, int]) -> dict[str, int]:
+        order.update(payment)
+        return order
+
+    builder = StreamsBuilder()
+    paid = builder.table("orders").join(builder.table("payments"), merge).map_values(lambda row: row["paid"])
+    total(paid).to_stream().to("out", **JSON)
+    run = Run(builder)
+    for topic, value in (("orders", {"id": 1}), ("payments", {"paid": 5}), ("payments", {"paid": 7})):
+        run.write(topic, "k", value)
+        run.commit()
+    assert run.finish() == {"all": 7}

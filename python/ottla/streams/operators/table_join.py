@@ -172,7 +172,10 @@ class TableJoin(TableNode):
         # and an outer join needs a value on either side.
         without = side == "right" or (side == "outer" and found is not None)
         new = join(value.new, other) if value.new is not None or without else None
-        old = join(value.old, other) if self.sends_old and (value.old is not None or without) else None
+        old = None
+        if self.sends_old and (value.old is not None or without):
+            again = None if found is None else self._getter.get(key)  # the joiner may have changed `other`
+            old = join(value.old, None if again is None else again.value)
         self.forward(key, Change(new, old, value.is_latest), timestamp, headers)
 
 
