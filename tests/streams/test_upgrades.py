@@ -7,8 +7,9 @@ import time
 import httpx
 import pytest
 
-from ottla.client import ResourceType
-from ottla.client.sync import Admin, Producer
+from ottla.client import ResourceType, TopicPartition
+from ottla.client._admin.offsets import EARLIEST
+from ottla.client.sync import Admin, Consumer, Producer
 from ottla.streams import (
     JoinWindows,
     Materialized,
@@ -129,3 +130,36 @@ def test_a_join_stores_each_stream_with_its_own_serdes() -> None:
         driver.create_input_topic("left", serdes.LONG, letters).pipe_input(1, frozenset("ab"), timestamp=0)
         driver.create_input_topic("right", serdes.LONG, serdes.STRING).pipe_input(1, "b", timestamp=1)
         assert driver.create_output_topic("joined", serdes.LONG, serdes.JSON).read_key_values_to_list() == [(1, True)]
+
+
+def test_the_changelog_of_old_windows_is_deleted_by_stream_time_and_not_by_the_clock(
+    lab: Lab, caplog: pytest.LogCaptureFixture
+) -> None:
+    lines, changelog = lab.topic("lines", 1), TopicPartition(f"{lab.name}-counts-changelog", 0)
+    began_ms = (int(time.time()) - 30 * 86_400) * 1000
+    config = lab.config(repartition_purge_interval_ms=50)
+    with Producer(lab.servers) as producer, Consumer(lab.servers) as consumer, Admin(lab.servers) as admin:
+
+        def counts(streams: Streams) -> list[int]:
+            return [found.value for _, found in streams.query("counts", WindowQuery(first_ms=0, last_ms=2**60))]
+
+        def first_offset() -> int:
+            return admin.offsets.list_offsets({changelog: EARLIEST})[changelog].offset
+
+        def retention() -> str | None:
+            return admin.configs.describe(ResourceType.TOPIC, changelog.topic, keys=["retention.ms"])[0].value
+
+        with Streams(windowed(lines), config) as streams:
+            producer.send(lines, b"x", key=b"a", timestamp_ms=began_ms)
+            until(lambda: counts(streams) == [1] and retention() == "-1")
+            assert first_offset() == 0
+            for _ in range(2):
+                producer.send(lines, b"x", key=b"a", timestamp_ms=began_ms + 2 * DAY_MS)
+            until(lambda: first_offset() > 0)
+        with Streams(windowed(lines), config | {"state.dir": str(lab.directory / "empty")}) as streams:
+            until(lambda: counts(streams) == [2])
+            assert retention() == "-1"
+        assert "starts without the windows" not in caplog.text
+        admin.topics.delete_records(consumer.end_offsets([changelog]))
+        with Streams(windowed(lines), config | {"state.dir": str(lab.directory / "other")}):
+            until(lambda: "starts without the windows" in caplog.text)

@@ -360,6 +360,12 @@ class ThreadClient:
             [topic.name], auto_create=False, timeout_ms=self._settings.request_timeout_ms
         )
 
+    async def delete_before(self, times: Mapping[TopicPartition, int]) -> None:
+        """Delete the first records of partitions, up to one with this timestamp or a later one. Raises KafkaError."""
+        found = await self._offsets.list_offsets(times, read_committed=True)
+        if offsets := {partition: each.offset for partition, each in found.items() if each.offset > 0}:
+            await self.topics.delete_records(offsets)
+
     async def extend_retention(self, topic: str, configs: Mapping[str, str]) -> None:
         """Make an existing changelog keep its records for as long as `configs` ask. Raises retriable errors only."""
         wanted = {key: configs[key] for key in ("retention.ms", "min.compaction.lag.ms") if key in configs}

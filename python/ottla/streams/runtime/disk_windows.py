@@ -114,6 +114,9 @@ class TimedTable:
             self.size_bytes += self._keep(key, row_time, row_second, value)
         self._database.free_bytes -= self.size_bytes
 
+    def expired_until(self) -> int | None:
+        return None if self.clock < 0 else self._expired
+
     def keep_from(self, first: int, limit_ms: int) -> None:
         self._kept = first, limit_ms
         if (expired := expired_until(self.clock, self._retention_ms, self._kept)) < self._expired:

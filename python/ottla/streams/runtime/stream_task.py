@@ -76,6 +76,7 @@ class StreamTask:
         self._epochs: dict[TopicPartition, int] = {}
         """The leader epochs of the offsets that the task has started from."""
         self._restored_records = 0
+        self._log_starts: dict[TopicPartition, int] = {}
         self._logged_drops: dict[tuple[str, str], tuple[int, int]] = {}
         """By (node, reason): the count at the last warning, and the earliest time of the next one."""
         self._environment = environment
@@ -175,6 +176,7 @@ class StreamTask:
         """Become the active task, which will start from the committed offsets."""
         self.is_standby = False
         self.ends = {partition: found.end for partition, found in changelogs.items()}
+        self._log_starts = {partition: found.first for partition, found in changelogs.items()}
         self._began_ms, self._restored_records = now_ms(), 0
         self._save_at_ms = self._began_ms + RESTORE_SAVE_INTERVAL_MS
         for partition in self.inputs:
@@ -227,6 +229,14 @@ class StreamTask:
         for partition, position in self.positions.items():
             if isinstance(store := self.task.state.stores[self.task.state.changelogs[partition.topic]], WindowStore):
                 store.number_after(position)
+            if self._log_starts.get(partition) and getattr(store, "expired_until", 0) is None:
+                logger.warning(
+                    "task %s starts without the windows that were open at its last commit, because %s has no records "
+                    "left. Raise windowstore.changelog.additional.retention.ms above the longest downtime. `ottla "
+                    "streams reset` rebuilds the windows from the input",
+                    self.task_id,
+                    partition,
+                )
         self.task.open()
         self.task.restore_times(self._times)
         self.is_running = True

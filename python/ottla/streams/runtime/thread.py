@@ -35,6 +35,7 @@ from ottla.streams.runtime.stream_task import IDLE_CHECKPOINT_MS, StreamTask, wa
 from ottla.streams.runtime.streams_group import StreamsGroup
 from ottla.streams.runtime.task_manager import TaskManager
 from ottla.streams.runtime.topic_watch import watch_topics
+from ottla.streams.runtime.window_retention import WindowRetention
 
 State: TypeAlias = Literal["created", "rebalancing", "restoring", "running", "stopped", "failed"]
 
@@ -110,6 +111,7 @@ class StreamThread:
         self._call = self.bridge.call
         self._client = ThreadClient(settings, self.name)
         self._manager = TaskManager(environment, self.name, self._client, self._call)
+        self._retention = WindowRetention(environment, self._client, self._call)
         self.tasks = self._manager.tasks
         self._producer: StreamsProducer
         self._group: Group
@@ -475,6 +477,8 @@ class StreamThread:
                 task.committed |= {p: offsets[p].offset for p in task.inputs if p in offsets}
                 task.checkpoint()
                 self._purgeable |= task.committed
+            for task in due:
+                self._retention.on_committed(task)
         for task in self._manager.running:
             if not task.task.needs_commit:
                 task.save(if_due=True)
@@ -482,7 +486,8 @@ class StreamThread:
         self._commit_at_ms = now_ms() + self._settings.commit_interval_ms
 
     def _purge(self) -> None:
-        """Delete the committed records of repartition topics, whose retention is unlimited."""
+        """Delete the committed records of repartition topics, whose retention is unlimited, and of expired windows."""
+        self._retention.purge()
         internal = self._environment.layout.internal
         done = {p: offset for p, offset in self._purgeable.items() if p.topic in internal}
         self._purgeable.clear()

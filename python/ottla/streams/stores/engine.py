@@ -36,6 +36,9 @@ def expired_until(latest: int, retention_ms: int, kept: tuple[int, int]) -> int:
 
 
 class _Expiring(Protocol):
+    def expired_until(self) -> int | None:
+        """The highest time that has expired, or None if there never was a row."""
+
     def keep_from(self, first: int, limit_ms: int) -> None:
         """Keep the rows from this time on for up to `limit_ms` beyond the retention."""
 

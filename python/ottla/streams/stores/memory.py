@@ -68,6 +68,9 @@ class _Expiring:
         self._retention_ms, self._kept = retention_ms, (0, 0)
         self._latest, self._expired = _BEFORE_TIME, _BEFORE_TIME - retention_ms
 
+    def expired_until(self) -> int | None:
+        return None if self._latest < 0 else self._expired
+
     def keep_from(self, first: int, limit_ms: int) -> None:
         self._kept = first, limit_ms
         self._advance(self._latest)

@@ -48,6 +48,11 @@ class _Windows(CachingStore[K], Generic[K, V]):
         self.value_serde, self.retention_ms = value_serde, retention_ms
         self.kept_from = -MAX_TIME
 
+    @property
+    def expired_until(self) -> int | None:
+        """The highest time that has expired, or `None` if there never was a row. For internal use."""
+        return self._engine.expired_until()
+
     def keep_from(self, first: int, limit_ms: int) -> None:
         """Keep the rows from this time on for up to `limit_ms` beyond the retention. For internal use."""
         self.kept_from = first
