@@ -18,6 +18,7 @@ from ottla.streams import (
     SessionWindows,
     SlidingWindows,
     StreamsBuilder,
+    StreamsError,
     TimeWindows,
     TopologyTestDriver,
     UnlimitedWindows,
@@ -243,3 +244,17 @@ def test_sliding_windows_do_not_share_an_aggregate() -> None:
         found = driver.create_output_topic("out", serdes.time_windowed(serdes.STRING, 8)).read_key_values_to_map()
     for (key, (start, end)), items in found.items():
         assert Counter(items) == Counter(e[2][0] for e in inputs if e[1] == key and start <= e[3] <= end)
+
+
+def test_no_handler_skips_the_rest_of_a_cache_flush() -> None:
+    """The flush has taken the updates of other records out of the cache, so skipping it would lose them."""
+
+    def read(data: bytes) -> Any:
+        raise ValueError("on purpose")
+
+    builder = StreamsBuilder()
+    store: Materialized[Any, Any] = Materialized(value_serde=serdes.Serde(serdes.JSON.serialize, read))
+    builder.stream("in").group_by_key().reduce(max, store).to_stream().to("out")
+    config = {"statestore.cache.max.bytes": 1, "processing.exception.handler": "log-and-continue"}
+    with TopologyTestDriver(builder.build(), config) as driver, pytest.raises(StreamsError, match="on purpose"):
+        driver.create_input_topic("in").pipe_input("k", 1)

@@ -38,6 +38,8 @@ def should_fail(context: TaskContext, handler: ErrorHandler, node: str, error: E
     """Call the handler for the current record, and write a dead letter if a topic is configured."""
     if isinstance(error, StorageError | RegistryUnavailable | KeyIdentityError):  # the record is not at fault
         return True
+    if any(method == "_flushed" for method, _ in nodes_in_traceback(error)):  # the rest of the flush would be lost
+        return True
     if isinstance(error, ChangelogTooLarge):
         handler = context.config.production_handler
     at = context.source
