@@ -245,3 +245,17 @@ def test_a_joiner_may_change_an_argument_in_place() -> None:
         run.write(topic, "k", value)
         run.commit()
     assert run.finish() == {"all": 7}
+
+
+def test_a_joined_window_has_one_final_result_with_all_records_that_were_not_late() -> None:
+    builder, ten = StreamsBuilder(), TimeWindows(size_ms=10)
+    views, clicks = (builder.stream(name).group_by_key().windowed_by(ten).count() for name in ("views", "clicks"))
+    finals = views.outer_join(clicks, lambda one, two: [one, two]).suppress(Suppressed.until_window_closes())
+    finals.to_stream(lambda key, _: str(key.window.start)).to("out", **JSON)
+    run = Run(builder)
+    for records in ([("views", 1)], [("views", 2), ("clicks", 3), ("views", 11)], [("clicks", 4), ("clicks", 21)]):
+        for topic, timestamp in records:
+            run.write(topic, "k", "v", timestamp)
+        run.commit()
+    assert run.output == [("0", [2, 1]), ("10", [1, None])]
+    assert [reason for _, reason in run.task.context.dropped] == ["expired window"]

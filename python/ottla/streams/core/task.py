@@ -33,6 +33,7 @@ from ottla.streams.node_specs import ProcessorSpec, SourceSpec
 from ottla.streams.operators.aggregate import StreamAggregate, StreamReduce, TableAggregate
 from ottla.streams.operators.batched import BufferingNode, MapBatches
 from ottla.streams.operators.node import Node
+from ottla.streams.operators.table import Suppress
 from ottla.streams.operators.table_join import JoinMerge
 from ottla.streams.records import NO_HEADERS, NO_TIMESTAMP, InputRecord, SourceRecord
 from ottla.streams.schema_keys import whole_keys
@@ -314,8 +315,19 @@ class Task:
         if not self.needs_commit:
             return
         self.needs_commit = self.context.commit_requested = False
-        # Repeat the flush: flushing a cache may forward records to a buffering node, or to a store that has already
-        # been flushed.
+        self._flush()
+        for node in self._nodes.values():
+            try:
+                has_emitted = isinstance(node, Suppress) and node.aggregations and node.close_windows()
+            except Exception as error:
+                raise attribute_error(error) from cause(error)
+            if has_emitted:
+                self._flush()
+        for expiry in self._window_expiries:
+            expiry.advance()
+
+    def _flush(self) -> None:
+        """Repeats, since a cache may forward records to a buffering node, or to a store that was flushed already."""
         state = self.state
         for _ in range(
             len(self._buffering) + 1 + (0 if "one-flush" in self.context.config._kafka_exact else len(state.stores))
@@ -325,8 +337,6 @@ class Task:
             state.flush()
             if state.budget.flushes == flushes:
                 break
-        for expiry in self._window_expiries:
-            expiry.advance()
 
     # ---- progress ----
 

@@ -74,6 +74,15 @@ class Node:
 
             self.forward = forward
 
+    def ancestors(self) -> set[Node]:
+        """This node, and those before it in its task."""
+        found, pending = set[Node](), [self]
+        while pending:
+            if (node := pending.pop()) not in found:
+                found.add(node)
+                pending += node.parents
+        return found
+
     def open(self, context: TaskContext) -> None:
         """Acquire stores and other per-task state. Called once, before the first record."""
         self.context = context

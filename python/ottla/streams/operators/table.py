@@ -341,9 +341,13 @@ class _SuppressView:
 
 
 class Suppress(TableNode):
-    """Buffers changes for a time limit, or until their window closes."""
+    """Buffers changes for a time limit, or until their window closes.
 
-    __slots__ = ("_buffer", "_final", "_limits", "_parent", "_wait_ms", "stream_time")
+    After a join or a cogroup, one aggregation may still change a window that another has closed. Final results then
+    wait for `close_windows`.
+    """
+
+    __slots__ = ("_buffer", "_final", "_limits", "_parent", "_wait_ms", "aggregations", "stream_time")
 
     def __init__(self, parent: TableNode, suppressed: Suppressed, *, grace_ms: int, buffer_name: str) -> None:
         super().__init__(buffer_name)
@@ -374,13 +378,30 @@ class Suppress(TableNode):
         self._buffer: SuppressBuffer = context.store(self.store_name, self.name)
         self._buffer.emits_last_old = "suppressed-old" in context.config._kafka_exact
         self.stream_time = NO_TIMESTAMP
+        found: list[Any] = [node for node in self.ancestors() if hasattr(node, "has_emitted")]
+        is_exact = "final-once" in context.config._kafka_exact
+        self.aggregations = found if self._final and len(found) > 1 and not is_exact else []
+        """The windowed aggregations upstream, if `close_windows` has to be called."""
+
+    def close_windows(self) -> bool:
+        """Close the due windows in all aggregations, and emit them. Returns whether there were any.
+
+        The task calls this when no cache or join holds back an update.
+        """
+        for node in self.aggregations:
+            node.stream_time = max(node.stream_time, self.stream_time)
+        buffer, due = self._buffer, self.stream_time - self._wait_ms
+        is_due = buffer.earliest <= due
+        buffer.evict_while(lambda: buffer.earliest <= due, self._emit)
+        return is_due
 
     def process(self, key: Any, value: Change, timestamp: int, headers: Headers) -> None:
         buffer = self._buffer
         buffer.put(key.window.end if self._final else timestamp, key, value, timestamp, headers)
         self.stream_time = stream_time = max(self.stream_time, timestamp)
         due = stream_time - self._wait_ms
-        buffer.evict_while(lambda: buffer.earliest <= due, self._emit)
+        if not self.aggregations or self._is_full():
+            buffer.evict_while(lambda: buffer.earliest <= due, self._emit)
         if self._is_full():
             if not self._limits.emit_early:
                 raise StorageError(  # no handler may skip the record, which is in the buffer

@@ -18,7 +18,7 @@ from typing import Any, Literal, TypeAlias
 from ottla.streams.core.context import TaskContext
 from ottla.streams.errors import StreamsError
 from ottla.streams.operators.batched import BufferingNode
-from ottla.streams.operators.node import Getter, Node, StoredTable, StoreView, TableNode, View, is_pending
+from ottla.streams.operators.node import Getter, StoredTable, StoreView, TableNode, View, is_pending
 from ottla.streams.records import Change, Headers, ValueAndTimestamp
 from ottla.streams.windows import Windowed
 
@@ -66,15 +66,6 @@ class _JoinView:
 
     def open(self, context: TaskContext, node: str) -> Getter:
         return _JoinGetter(self._this.open(context, node), self._other.open(context, node), self._side, self._join)
-
-
-def _ancestors(node: Node) -> set[Node]:
-    found, pending = set[Node](), [node]
-    while pending:
-        if (node := pending.pop()) not in found:
-            found.add(node)
-            pending += node.parents
-    return found
 
 
 @dataclass(slots=True)
@@ -207,7 +198,7 @@ class JoinMerge(StoredTable, BufferingNode):
         for side, other in (self.parents, reversed(self.parents)):
             side.merge, side.other_origins = self, [] if is_exact else other.parents[0].origins()
         self._identify = self.parents[0].parents[0].origins()[0].identify
-        self.has_shared_input = any(not _ancestors(side).isdisjoint(side.other_origins) for side in self.parents)
+        self.has_shared_input = any(not side.ancestors().isdisjoint(side.other_origins) for side in self.parents)
         """Whether one side may get an update while the other side has stored it, and is yet to forward it."""
 
     def origins(self) -> list[TableNode]:
