@@ -11,10 +11,13 @@ import httpx
 import pytest
 import trio
 
+import ottla
 from ottla.client import NewTopic
 from ottla.client.sync import Admin, Producer
 from ottla.connect import api
 from ottla.connect.runtime.sink import Context
+from ottla.testing.sinks import check_sink
+from tests.kit.rigs.search import OpenSearchDataStream
 from tests.systems.pipes import Pipe, connector
 from tests.systems.servers import OpenSearch, wait_until
 from tests.systems.targets import Elasticsearch
@@ -184,7 +187,10 @@ def test_an_error_is_the_documents_if_the_index_accepts_others(server: OpenSearc
     assert write(server, records[0], write_method=method) == [0]
 
 
-def test_a_data_stream_that_has_rolled_over_gets_no_redelivered_record(server: OpenSearch) -> None:
+def test_a_data_stream_that_has_rolled_over_gets_no_redelivered_record(
+    server: OpenSearch, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("ottla.connect.connectors.opensearch.cluster.SEARCHED_IDS_MAX", 3)
     if isinstance(server, Elasticsearch):
         pytest.skip("Elasticsearch's data streams are in a module that Maven Central does not have")
     template = {"index_patterns": ["rolled"], "data_stream": {}, "template": {"settings": {"refresh_interval": -1}}}
@@ -196,6 +202,24 @@ def test_a_data_stream_that_has_rolled_over_gets_no_redelivered_record(server: O
         call(server, "POST", "/rolled/_rollover")
     call(server, "POST", "/rolled/_refresh")
     assert server.get("/rolled/_count")["count"] == 50
+
+
+def test_a_data_stream_that_rolls_over_after_a_kill(server: OpenSearch, tmp_path: Any) -> None:
+    if isinstance(server, Elasticsearch):
+        pytest.skip("Elasticsearch's data streams are in a module that Maven Central does not have")
+
+    class RollingOver(OpenSearchDataStream):
+        connector = ""  # not for the other cases
+
+        def settings(self, topic: str, address: str) -> dict[str, Any]:
+            return super().settings(topic, address) | {"connector.class": "OpenSearchSink"}
+
+        def read(self, topic: str) -> list[int]:
+            call(server, "POST", f"/{topic}/_rollover")
+            return super().read(topic)
+
+    with ottla.embedded() as broker:
+        check_sink(RollingOver(server, tmp_path), "kill", broker=broker)
 
 
 def test_data_streams(server: OpenSearch) -> None:

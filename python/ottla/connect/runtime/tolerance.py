@@ -116,7 +116,7 @@ class Tolerance:
             log.warning("%s: %d records %s, the last one %s: %s", self._connector, self._failures, fate, place, error)
         if self.topic and self.producer is not None:
             letter = self.letter(error, record, topic_id)
-            headers = list(letter.headers)
+            headers: Any = letter.headers
             await write_dead_letter(self.producer, self.topic, letter.key, letter.value, headers, letter.timestamp_ms)
 
     def letter(self, error: StageError, record: Any, topic_id: str | None = None) -> ProducerRecord:
