@@ -211,6 +211,8 @@ class TopicSinkRunner:
         if not stored or not all(position.is_in_topic(topic_id) for position in stored.values()):
             stored = {partition: Position(offset) for partition, offset in (await self._starts(partitions)).items()}
         await self._assign(partitions, stored)
+        if self._has_group and (offsets := {partition: at.offset for partition, at in stored.items() if at.offset}):
+            self._consumer.commit_nowait(offsets)  # the last task may have died between its two commits
 
     async def _after_divergence(self, positions: Mapping[TopicPartition, Position]) -> dict[TopicPartition, Position]:
         """Report the positions that belong to another history, and return the ends of the shared past instead."""
