@@ -4,13 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from contextlib import AsyncExitStack
-from typing import TYPE_CHECKING, Protocol
+from typing import Protocol
 
 from ottla._common.position import Position
 from ottla._common.topic_partition import TopicPartition
-
-if TYPE_CHECKING:
-    from ottla.connect.api import Json, SinkRecord
+from ottla.connect.records import Json, SinkRecord
 
 
 class TaskContext(Protocol):
