@@ -104,7 +104,7 @@ def test_paths_are_checked_again_at_use(allowed: Path) -> None:
     assert not (allowed.parent / "new").exists()
     (allowed.parent / "other").touch()
     (allowed / "a.log.1").symlink_to(allowed.parent / "other")
-    (tracker := Tracker([str(allowed / "a.log")], [], print)).scan()
+    (tracker := Tracker([str(allowed / "a.log")], [], print, 0)).scan()
     assert tracker.logs == {}
 
 

@@ -7,21 +7,22 @@ import json
 import os
 import shutil
 import string
-from itertools import pairwise
+import time
 from pathlib import Path
 from typing import Any
 
+import psutil
 import pytest
 
-from ottla.connect.api import ConnectError
-from ottla.connect.connectors.log_files.names import age_rank, log_of
+from ottla.connect.api import ConnectError, SourceRecord
+from ottla.connect.connectors.log_files import log_file, rotation
 from tests.kit.thresholds import Limits
 from tests.systems.pipes import Source
 
 
 @pytest.fixture(autouse=True)
 def no_pauses(monkeypatch: pytest.MonkeyPatch) -> None:
-    for name in ("GRACE_S", "PAUSE_S", "MULTILINE_TIMEOUT_S"):
+    for name in ("GRACE_S", "COPY_HOLD_S", "PAUSE_S", "MULTILINE_TIMEOUT_S"):
         monkeypatch.setattr(f"ottla.connect.connectors.log_files.{name}", 0)
 
 
@@ -103,14 +104,45 @@ def test_a_rotation_while_older_files_are_read(tmp_path: Path) -> None:
         assert lines(source, 3) == ["1", "2", "3"]
 
 
-def test_the_files_of_a_log_are_ordered_by_their_names() -> None:
-    for names in (
-        ["a2.log.10.bz2", "a2.log.2.gz", "a2.log.1", "a2.log"],
-        ["a.log-20261225.gz", "a.log-20261226", "a.log"],
-        ["a.2026-12-25.log", "a.2026-12-26-1.log.gz", "a.2026-12-26-2.log", "a.log"],
-    ):
-        assert all(age_rank(older) < age_rank(newer) for older, newer in pairwise(names))
-        assert {log_of(name) for name in names} == {names[-1]}
+@pytest.mark.parametrize(
+    "names",
+    [
+        ["a.log.10.gz", "a.log.2.gz", "a.log.1"],
+        ["a.log.1", "a.log.2", "a.log.10"],
+        ["a.log-20261225.gz", "a.log-20261226"],
+        ["a.log-10", "a.log-30", "a.log-1010"],
+        ["a.2026-12-25.log", "a.2026-12-26-1.log.gz", "a.2026-12-26-2.log"],
+        ["a-12-31-2026-1.log.gz", "a-12-31-2026-2.log.gz", "a-01-01-2027-1.log.gz"],
+        ["a-1.log.gz", "a-2.log.gz"],
+    ],
+    ids=lambda names: names[0],
+)
+def test_rotated_files_are_read_from_the_oldest(tmp_path: Path, names: list[str]) -> None:
+    (log := tmp_path / "a.log").write_text("first\n")
+    with follow(log, on_data_loss="fail") as source:
+        assert rest(source) == ["first"]
+    log.write_text("last\n")
+    for name in names:
+        data = b"first\n" * (name == names[0]) + f"{name}\n".encode()
+        (tmp_path / name).write_bytes(gzip.compress(data) if name.endswith(".gz") else data)
+    with source:
+        assert rest(source) == [*names, "last"]
+
+
+def rejoined(records: list[SourceRecord]) -> str:
+    """Join the parts of each line as a reader would, which ignores a part that it already has."""
+    text, parts = "", dict[tuple[Any, int], str]()
+    for record in records:
+        headers = {header.key: header.value for header in record.headers}
+        assert bool(headers) == (record.key is not None)
+        assert (
+            parts.setdefault((record.key, headers.get("ottla.part", 0)), record.value["message"])
+            == record.value["message"]
+        )
+        if "ottla.continued" not in headers:
+            assert list(parts) == [(record.key, number) for number in range(len(parts))]
+            text, parts = text + "".join(parts.values()) + "\n", {}
+    return text
 
 
 @pytest.mark.parametrize("text", ["x" * 1_500_000, "é\x01€" * 400_000, "y" * 900_000], ids=["long", "escaped", "fits"])
@@ -118,10 +150,30 @@ def test_a_long_line_is_split_to_fit_the_topic(tmp_path: Path, text: str) -> Non
     (log := tmp_path / "a.log").write_text(f"before\n{text}\nafter\n")
     with follow(log, format="access") as source:
         records = [record for _ in range(20) for record in source.poll()]
-    joined = "".join(record.value["message"] + ("" if record.headers else "\n") for record in records)
-    assert joined == log.read_text()
+    assert rejoined(records) == log.read_text()
     assert max(len(json.dumps(record.value, ensure_ascii=False).encode()) for record in records) < 1_040_000
     assert (len(records) == 3) == text.startswith("y")
+
+
+@pytest.mark.parametrize("written", [1, 2, 100])
+@pytest.mark.parametrize("text", ["#" + "x\r\0" * 3000 + "{}", "#" + "\n at y" * 2000], ids=["line", "stack trace"])
+def test_the_parts_keep_their_key_and_numbers_through_restarts_and_rotations(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, text: str, written: int
+) -> None:
+    monkeypatch.setattr("ottla.connect.connectors.log_files.READ_BYTES", 100)
+    monkeypatch.setattr("ottla.connect.connectors.log_files.record_bytes_max", lambda *_: 2500)
+    (log := tmp_path / "a.log").write_text(whole := f"#1\n{text}\n{text}\n#2\n")
+    source, records = follow(log, format="json", begins="#"), list[SourceRecord]()
+    for run in range(40):
+        with source:
+            for record in source.task.poll()[: written if run % 2 else None]:  # the task fails after these
+                records.append(record)
+                source.context.on_offsets([(record.source_partition, record.source_offset)])
+        if run == 2:
+            (tmp_path / "a.log.1.gz").write_bytes(gzip.compress(log.read_bytes()))
+            log.write_text("")
+    assert rejoined(records) == whole
+    assert len({record.key for record in records}) == 3
 
 
 def test_a_stack_trace_is_one_record_and_the_last_line_of_a_rotated_file_is_complete(tmp_path: Path) -> None:
@@ -156,7 +208,9 @@ def test_numbered_logs_that_grow_at_the_same_time(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("target", ["elsewhere", None])
-def test_a_file_that_leaves_the_pattern_is_read_to_its_end(tmp_path: Path, target: str | None) -> None:
+def test_a_file_that_leaves_the_pattern_is_read_to_its_end(
+    tmp_path: Path, target: str | None, caplog: pytest.LogCaptureFixture
+) -> None:
     with (log := tmp_path / "a.log").open("ab", 0) as writer, follow(log, on_data_loss="fail") as source:
         writer.write(b"1\n")
         assert rest(source) == ["1"]
@@ -164,6 +218,7 @@ def test_a_file_that_leaves_the_pattern_is_read_to_its_end(tmp_path: Path, targe
         log.rename(tmp_path / target) if target else log.unlink()
         log.write_text("3\n")
         assert rest(source) == ["2", "3"]
+    assert ("Add that path" in caplog.text) == bool(target)
     with source:
         assert rest(source) == []
 
@@ -237,11 +292,6 @@ def test_a_rewrite_that_keeps_the_size_and_the_time(tmp_path: Path) -> None:
         assert rest(source) == ["33"]
 
 
-def test_a_counter_after_a_hyphen_ascends() -> None:
-    names = ["a.log-10", "a.log-30", "a.log-1010", "a.log"]
-    assert all(age_rank(older) < age_rank(newer) for older, newer in pairwise(names))
-
-
 def test_links_that_lead_nowhere_and_special_files_are_ignored(tmp_path: Path) -> None:
     (tmp_path / "a.log").write_text("1\n")
     (tmp_path / "loop.log").symlink_to("loop.log")
@@ -271,3 +321,171 @@ def test_a_link_of_another_user_reaches_only_that_users_files(tmp_path: Path, ca
     with follow(tmp_path / "logs/*/*.log") as source:
         assert sorted(rest(source)) == ["operator", "other", "own"]
     assert caplog.text.count("user 1234 owns a symbolic link") == 2
+
+
+def link_to_pod(tmp_path: Path) -> Path:
+    for name in ("containers", "pods"):
+        (tmp_path / name).mkdir()
+    (tmp_path / "containers/web.log").symlink_to("../pods/0.log")
+    return tmp_path / "pods/0.log"
+
+
+@pytest.mark.parametrize("is_running", [False, True])
+def test_two_rotations_beside_a_links_target(tmp_path: Path, is_running: bool) -> None:
+    (log := link_to_pod(tmp_path)).write_text("1\n")
+    with follow(tmp_path / "containers/*.log", on_data_loss="fail") as source:
+        assert rest(source) == ["1"]
+        if not is_running:
+            source.__exit__()
+        for number in (2, 3):
+            log.rename(f"{log}.20261229-12000{number}")
+            log.write_text(f"{number}\n")
+        for name in ("1.log", "other.log", "other.log.1", "0.log.key", "0.log.20261229-120002.tmp"):
+            log.with_name(name).write_text("unrelated\n")
+        if not is_running:
+            source.__enter__()
+        assert rest(source) == ["2", "3"]
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root can give a link to another user")
+def test_a_file_beside_a_target_must_belong_to_the_links_owner(tmp_path: Path) -> None:
+    log = link_to_pod(tmp_path)
+    os.lchown(tmp_path / "containers/web.log", 1234, -1)
+    with follow(tmp_path / "containers/*.log") as source:
+        for name, owner in (("0.log.1", 0), ("0.log.2", 1234), ("secret", 1234)):
+            log.with_name(name).write_text(f"{name}\n")
+            os.chown(log.with_name(name), owner, -1)
+        log.with_name("0.log.3").symlink_to("secret")
+        assert rest(source) == ["0.log.2"]
+        log.write_text("own\n")
+        os.chown(log, 1234, -1)
+        assert rest(source) == ["own"]
+
+
+@pytest.mark.parametrize("other", ["worker.1.log", "worker.log.1", "second.log"])
+def test_two_live_files_stay_distinct_and_no_line_is_cut(tmp_path: Path, other: str) -> None:
+    with (
+        (tmp_path / "worker.log").open("ab", 0) as first,
+        (tmp_path / other).open("ab", 0) as second,
+        follow(tmp_path / "*.log*") as source,
+    ):
+        assert rest(source) == []
+        for data, complete in ((b"1\n2", ["1"]), (b"2\n3", ["22"]), (b"3", []), (b"\n", ["33"])):
+            first.write(data)
+            second.write(data)
+            assert rest(source) == complete * 2
+
+
+def test_a_busy_log_does_not_starve_one_with_a_similar_name(tmp_path: Path) -> None:
+    (tmp_path / "worker.log").write_text("1\n")
+    with (tmp_path / "worker.1.log").open("ab", 0) as busy, follow(tmp_path / "*.log") as source:
+        found = set[str]()
+        for _ in range(3):
+            busy.write(b"%b\n" % (b"x" * 999) * 600)
+            found |= {record.value["message"] for record in source.poll()}
+    assert "1" in found
+
+
+@pytest.mark.parametrize("name", ["unrelated.txt", "unrelated.gz"])
+@pytest.mark.parametrize("is_running", [False, True])
+def test_a_copy_in_another_listed_folder_is_the_same_file(tmp_path: Path, name: str, is_running: bool) -> None:
+    (tmp_path / "old").mkdir()
+    (log := tmp_path / "a.log").write_text("1\n")
+    with follow(Path(f"{log},{tmp_path}/old/*"), on_data_loss="fail") as source:
+        assert rest(source) == ["1"]
+        if not is_running:
+            source.__exit__()
+        (tmp_path / "old" / name).write_bytes(gzip.compress(b"1\n2\n") if name.endswith(".gz") else b"1\n2\n")
+        log.write_text("3\n")
+        if not is_running:
+            source.__enter__()
+        assert sorted(rest(source)) == ["2", "3"]
+
+
+def test_a_deleted_file_does_not_claim_the_header_of_a_later_one(tmp_path: Path) -> None:
+    def write(*files: tuple[str, str, int]) -> None:
+        for name, text, modified_s in files:
+            (tmp_path / name).write_text(text)
+            os.utime(tmp_path / name, (modified_s, modified_s))
+
+    write(("a.log", "#\n", 1))
+    with follow(tmp_path / "a.log") as source:
+        assert rest(source) == ["#"]
+        (tmp_path / "a.log").rename(tmp_path / "a.log.1")
+        write(("a.log", "#\n1\n", 2))
+        assert rest(source) == ["#", "1"]
+    (tmp_path / "a.log").rename(tmp_path / "a.log.2")
+    write(("a.log.1", "#\n2\n", 3), ("a.log", "#\n3\n", 4))
+    with source:
+        assert rest(source) == ["#", "2", "#", "3"]
+
+
+@pytest.mark.parametrize(("size", "is_same"), [(100, False), (20_000, True)])
+def test_a_file_that_is_replaced_by_a_longer_one(tmp_path: Path, size: int, is_same: bool) -> None:
+    (log := tmp_path / "a.log").write_text(f"{'#' * size}\n")
+    with follow(log) as source:
+        (first,) = rest(source)
+        (tmp_path / "new").write_text(f"{first}\n1\n")
+        (tmp_path / "new").rename(log)
+        assert rest(source) == [first, "1"][is_same:]
+
+
+def test_thousands_of_files_cost_few_descriptors_and_few_scans(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    count, scans, list_files = rotation.CROWDED_ENTRIES + 1, list[float](), rotation.list_files
+    for number in range(count):
+        (tmp_path / f"{number}.log").write_text(f"{number}\n")
+    monkeypatch.setattr(time, "monotonic", lambda: 0)
+    monkeypatch.setattr(rotation, "list_files", lambda patterns: scans.append(0) or list_files(patterns))  # type: ignore[func-returns-value]
+    before = psutil.Process().num_fds()
+    with follow(tmp_path / "*.log") as source:
+        assert sorted(rest(source)) == sorted(map(str, range(count)))
+        assert psutil.Process().num_fds() - before < log_file.OPEN_FILES_MAX + 50 < count
+        assert len(scans) == 1
+        (tmp_path / "0.log").write_text("0\nmore\n")
+        monkeypatch.setattr(time, "monotonic", lambda: 1)
+        assert rest(source) == ["more"]
+    with source:
+        assert rest(source) == []
+
+
+def test_a_large_compressed_file_is_not_decompressed_at_each_scan(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (log := tmp_path / "a.log").write_text("".join(f"{os.urandom(500).hex()}\n" for _ in range(400)))
+    data, passes = gzip.compress(log.read_bytes()), list[int]()
+    monkeypatch.setitem(log_file._DECOMPRESSORS, "gz", lambda file: passes.append(0) or gzip.open(file))  # type: ignore[func-returns-value]  # noqa: SIM115
+    with follow(log, on_data_loss="fail") as source, (tmp_path / "a.log.1.gz").open("wb", 0) as compressed:
+        assert len(rest(source)) == 400
+        log.rename(tmp_path / "a.log.1")
+        for start in range(0, len(data), 10_000):
+            compressed.write(data[start : start + 10_000])
+            assert source.poll() == []
+        (tmp_path / "a.log.1").unlink()
+        assert rest(source) == []
+    assert len(passes) <= 4
+
+
+def test_a_copy_that_matches_is_not_read_until_it_changes(tmp_path: Path) -> None:
+    (log := tmp_path / "a.log").write_text("1\n")
+    with follow(tmp_path / "*.log") as source:
+        assert rest(source) == ["1"]
+        shutil.copy(log, tmp_path / "a.1.log")
+        assert rest(source) == []
+    with source:
+        assert rest(source) == []
+        for path in (log, tmp_path / "a.1.log"):
+            with path.open("a") as file:
+                file.write("2\n")
+        assert sorted(rest(source)) == ["1", "2", "2"]
+
+
+def test_a_log_of_many_files_has_a_small_offset(tmp_path: Path) -> None:
+    for number in range(300):
+        (tmp_path / f"a.log.{number}").write_text(f"old {number}\n")
+    (log := tmp_path / "a.log").write_text("1\n")
+    with follow(log) as source:
+        assert rest(source) == ["1"]
+    assert len(str(source.context.offsets())) < 300 * 55
+    log.rename(tmp_path / "a.log.300").write_text("1\n2\n")
+    with source:
+        assert rest(source) == ["2"]

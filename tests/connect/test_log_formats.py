@@ -3,12 +3,18 @@
 from __future__ import annotations
 
 from datetime import UTC, datetime
+from itertools import groupby
 
 import pytest
+import trio
 
+from ottla.connect.api import SourceRecord
 from ottla.connect.connectors.log_files.formats import FORMATS
+from ottla.connect.connectors.syslog import SyslogConfig, SyslogTask
 from ottla.connect.connectors.syslog.format import SCHEMA, Frames, FramingError, parse
 from ottla.connect.convert.json_values import encoder
+from ottla.connect.runtime.source import Context
+from tests.systems.servers import free_port
 
 NOON = datetime(2026, 12, 20, 12, 0, 1, tzinfo=UTC)
 COMBINED = (
@@ -104,3 +110,25 @@ def test_no_line_stops_the_source() -> None:
     for line in (r'{"a": "\ud800"}', '{"a":' * 500 + "1" + "}" * 500, '{"a": %s}' % ("9" * 5000)):
         assert FORMATS["json"].parse(line) == {"message": line}
     assert FORMATS["json"].parse(r'{"a": "\ud83d\ude00"}') == {"a": "😀"}
+
+
+def test_the_parts_of_a_syslog_message_share_a_key_and_are_numbered(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("ottla.connect.connectors.syslog.record_bytes_max", lambda *_: 3000)
+    task, records = SyslogTask(SyslogConfig(topic="t", port=free_port()), Context("c", 0)), list[SourceRecord]()
+
+    async def receive() -> None:
+        await task.start()
+        try:
+            async with await trio.open_tcp_stream("127.0.0.1", task.config.port) as stream:
+                await stream.send_all(b"%b\n%b\nlast\n" % (b"a" * 5000, b"b" * 5000))
+                while not records or records[-1].value["message"] != "last":
+                    records.extend(await task.poll())
+        finally:
+            await task.stop()
+
+    trio.run(receive)
+    messages = [list(parts) for _, parts in groupby(records[:-1], lambda record: record.key)]
+    assert ["".join(part.value["message"] for part in parts) for parts in messages] == ["a" * 5000, "b" * 5000]
+    for parts in messages:
+        assert [part.headers[0].value for part in parts] == list(range(len(parts)))
+        assert [len(part.headers) for part in parts] == [2] * (len(parts) - 1) + [1]

@@ -88,19 +88,21 @@ class Pipe:
 
     def __init__(self, directory: Path, topic: str, **connectors: dict[str, Any]) -> None:
         self._directory, self._topic, self._connectors = directory, topic, connectors
-        self.settings = dict(_WORKER)
+        self.settings, self.partitions = dict(_WORKER), 1
         self.broker = BrokerProcess(directory / "broker", port=free_port(), settings=_BROKER)
         self.records: list[tuple[Any, Any]] = []
         """The payloads of keys and values so far."""
+        self.consumed: list[Any] = []
+        """The same records as the consumer returned them."""
 
     def __enter__(self) -> Self:
         with ExitStack() as self._stack:
             servers = self._stack.enter_context(self.broker).bootstrap_servers
             with Admin(servers) as admin:
-                admin.topics.create([NewTopic(name=self._topic)])
+                admin.topics.create([NewTopic(name=self._topic, partitions=self.partitions)])
             reader = Consumer(servers, auto_offset_reset="earliest", isolation_level="read_committed")
             self._consumer = self._stack.enter_context(reader)
-            self._consumer.assign([TopicPartition(self._topic, 0)])
+            self._consumer.assign([TopicPartition(self._topic, index) for index in range(self.partitions)])
             self.start_worker()
             for name, settings in self._connectors.items():
                 self.put(name, settings)
@@ -147,6 +149,7 @@ class Pipe:
 
         def read() -> bool:
             for record in self._consumer.poll(100, max_records=100_000):
+                self.consumed.append(record)
                 self.records.append((_payload(record.key), _payload(record.value)))
             return bool(is_so())
 

@@ -6,9 +6,10 @@ import itertools
 import socket
 import subprocess
 import time
-from collections import Counter
+from collections import Counter, defaultdict
 from contextlib import nullcontext
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -50,6 +51,46 @@ def test_nginx_through_rotations_and_kills(tmp_path: Path) -> None:
         nginx.get("/fail")
         with Source(LOGS, files=log.with_name("error.log"), format="nginx-error") as source:
             assert source.values(1)[0]["level"] == "error"
+
+
+def test_links_similar_names_and_long_lines_through_kills(tmp_path: Path) -> None:
+    for name in ("containers", "pods", "logs"):
+        (tmp_path / name).mkdir()
+    (tmp_path / "containers/web.log").symlink_to(pod := tmp_path / "pods/0.log")
+    written, numbers = list[str](), itertools.count()
+
+    def append(path: Path, size: int = 0) -> None:
+        written.append(f"{path.name} {next(numbers)} ".ljust(size, "x"))
+        with path.open("a") as file:
+            file.write(f"{written[-1]}\n")
+
+    def write() -> None:
+        for _ in range(2):
+            pod.rename(f"{pod}.20261229-{next(numbers):06}")
+            append(pod)
+        append(tmp_path / "logs/worker.log")
+        append(tmp_path / "logs/worker.1.log")
+        append(tmp_path / "logs/long.log", 3_500_000)
+
+    def lines() -> list[str]:
+        found, parts = [], defaultdict[bytes, list[Any]](list)
+        for record, value in zip(pipe.consumed, pipe.values, strict=True):
+            if record.key is None:
+                found.append(value["message"])
+                continue
+            (line := parts[record.key]).append((record.partition, value["message"]))
+            assert (record.partition, int(dict(record.headers)["ottla.part"])) == (line[0][0], len(line) - 1)
+            if "ottla.continued" not in dict(record.headers):
+                found.append("".join(text for _, text in line))
+        return found
+
+    append(pod)
+    files = f"{tmp_path}/containers/*.log,{tmp_path}/logs/*.log"
+    pipe = Pipe(tmp_path, "logs", source=LOGS | {"files": files, "format": "text", "on_data_loss": "fail"})
+    pipe.partitions = 3
+    with pipe:
+        pipe.through_kills(write, lambda: len(lines()) >= len(written))
+    assert sorted(map(hash, lines())) == sorted(map(hash, written))
 
 
 def test_tomcat_through_rotations_and_kills(tmp_path: Path) -> None:

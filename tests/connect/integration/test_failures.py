@@ -232,8 +232,11 @@ def test_log_lines_fit_a_topic_with_a_low_limit(servers: str, worker: ConnectWor
         admin.topics.create([NewTopic(name="small", configs={"max.message.bytes": "5000"})])
     put(worker, "logs", connector_class="LogFileSource", files=log, topic="small", value_converter="JsonConverter")
     worker.rest.until("/connectors/logs/offsets", lambda found: f"'position': {log.stat().st_size}" in str(found))
-    parts = [json.loads(r.value)["payload"]["message"] + "\n" * (not r.headers) for r in records_in(servers, "small")]
-    assert "".join(parts) == log.read_text()
+    before, *parts, after = records_in(servers, "small")
+    assert "".join(json.loads(r.value)["payload"]["message"] for r in parts) == "x" * 50_000
+    assert [dict(r.headers)["ottla.part"] for r in parts] == [b"%d" % number for number in range(len(parts))]
+    assert [len(r.headers) for r in (before, *parts, after)] == [0, *[2] * (len(parts) - 1), 1, 0]
+    assert len({r.key for r in parts} - {None}) == 1
     worker.rest.ask("DELETE", "/connectors/logs")
 
 

@@ -9,15 +9,14 @@ from contextlib import suppress
 from typing import Any, Final
 
 from ottla.client import ResourceType
-from ottla.connect.api import BOOLEAN, Header, Schema
+from ottla.connect.api import BOOLEAN, BYTES, INT32, Header, Schema, SourceRecord
 from ottla.connect.convert.json import JsonConfig, JsonConverter
 from ottla.connect.runtime.clients import connection_settings
 from ottla.errors import KafkaError
 
 log = logging.getLogger("ottla.connect.record_size")
 
-CONTINUED: Final = (Header("ottla.continued", True, BOOLEAN),)
-"""The headers of a record whose message continues in the next record."""
+_CONTINUED: Final = Header("ottla.continued", True, BOOLEAN)
 _KAFKA_DEFAULT_BYTES: Final = 1024 * 1024
 _GROWTH_MAX: Final = 32
 """A bound for the bytes per character of a line, which JSON may escape and the parsed fields may repeat."""
@@ -50,7 +49,7 @@ class MessageSplitter:
         envelope = JsonConverter(JsonConfig()).to_bytes(topic, schema, {"message": ""}) or b""
         reserve = 256 + bytes_max // 50  # for the batch, the headers and small additions by transforms
         self._topic, self._bytes_max = topic, max(64, bytes_max - len(envelope) - reserve)
-        self._count = 0
+        self._schema, self._count = schema, 0
 
     def fits(self, value: Any, text: str) -> bool:
         """Return whether a value that was parsed from `text` fits the topic."""
@@ -60,14 +59,37 @@ class MessageSplitter:
             return len(json.dumps(value, ensure_ascii=False, default=str).encode(errors="replace")) <= self._bytes_max
         return False
 
-    def split(self, text: str) -> list[dict[str, str]]:
-        """Return values whose only field is a part of `text`."""
+    def split(self, text: str, key: bytes, *, first: int = 0, is_continued: bool = False) -> list[SourceRecord]:
+        """Return records whose only field is a part of `text`, numbered in the header `ottla.part`.
+
+        All but the last part of a message have the header `ottla.continued`.
+
+        Args:
+            text: The message, or a piece of it.
+            key: The message's id. As the key of all parts, it keeps them in one partition. Unlike text, bytes suit
+                every usual key converter.
+            first: The number of the first part.
+            is_continued: Whether another piece of the message follows.
+        """
         self._count += 1
         if self._count.bit_count() == 1:  # the 1st, 2nd, 4th, 8th and so on
             log.warning(
                 "%d messages were split or left unparsed to fit max.message.bytes of %s", self._count, self._topic
             )
-        return [{"message": part} for part in self._parts(text)]
+        parts = self._parts(text)
+        return [
+            SourceRecord(
+                topic=self._topic,
+                key=key,
+                key_schema=BYTES,
+                value={"message": part},
+                value_schema=self._schema,
+                headers=(Header("ottla.part", first + index, INT32), _CONTINUED)[
+                    : 1 + (is_continued or index < len(parts) - 1)
+                ],
+            )
+            for index, part in enumerate(parts)
+        ]
 
     def _parts(self, text: str) -> list[str]:
         if len(text) < 2 or self.fits(text, text):

@@ -2,21 +2,24 @@
 
 from __future__ import annotations
 
+import hashlib
 import logging
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
-from typing import Annotated, Any
+from itertools import pairwise
+from typing import Annotated
 
 from ottla._common.expressions import InvalidExpression, Pattern
 from ottla.connect.api import ConfigError, ConnectError, Connector, Json, Setting, SourceRecord, SourceTask
+from ottla.connect.connectors.log_files.core.files import Moved, Place, checksum, places_of
+from ottla.connect.connectors.log_files.core.lines import overlong_end, record_ends
+from ottla.connect.connectors.log_files.core.reading import is_concurrent, quiet_needed_s
 from ottla.connect.connectors.log_files.formats import FORMATS, LogFormat, regex_format
-from ottla.connect.connectors.log_files.lines import character_boundary, record_ends
-from ottla.connect.connectors.log_files.log_file import LogFile, Moved, is_recent
-from ottla.connect.connectors.log_files.names import origins
-from ottla.connect.connectors.log_files.rotation import Place, Tracker, checksum, places_of
-from ottla.connect.connectors.record_size import CONTINUED, MessageSplitter, record_bytes_max
+from ottla.connect.connectors.log_files.log_file import LogFile
+from ottla.connect.connectors.log_files.rotation import Tracker
+from ottla.connect.connectors.record_size import MessageSplitter, record_bytes_max
 from ottla.connect.paths import local_path
 
 log = logging.getLogger("ottla.connect.log_files")
@@ -29,6 +32,8 @@ POLL_BYTES_MAX = 4 * 1024 * 1024
 PAUSE_S = 0.2
 GRACE_S = 2.0
 """How long a server may keep writing to a renamed log after it has opened the new one."""
+COPY_HOLD_S = 4.0
+"""How long a new file that equals the beginning of a log waits for `copytruncate` to truncate that log."""
 MULTILINE_TIMEOUT_S = 1.0
 """How long the last record waits for continuation lines."""
 
@@ -71,6 +76,10 @@ def _explained() -> Iterator[None]:
         raise ConfigError("files", f"{error.filename} (files) cannot be read: let the worker's user read it") from error
 
 
+def _line_key(file: LogFile, position: int, text: str) -> str:
+    return hashlib.blake2b(ascii((file.log, file.rank, position, text[:1024])).encode(), digest_size=8).hexdigest()
+
+
 class LogFileTask(SourceTask[LogFileConfig]):
     """A task that tails all matching logs."""
 
@@ -86,13 +95,14 @@ class LogFileTask(SourceTask[LogFileConfig]):
         self._line_bytes_max = max(READ_BYTES, min(bytes_max, LINE_BYTES_MAX))
         offsets = {str(p["file"]): offset for p, offset in self.context.offsets() if "file" in p}
         places = [place for name, offset in offsets.items() for place in places_of(name, offset)]
-        self._tracker = Tracker(config.files, places, self._on_loss)
+        self._tracker = Tracker(config.files, places, self._on_loss, COPY_HOLD_S)
         with _explained():
             while True:
                 with suppress(Moved):
                     self._tracker.scan()
                     self._begin(offsets)
                     break
+                self._tracker.on_moved()
                 time.sleep(PAUSE_S)
         self._started_at = time.monotonic()
         self._stored = {name: self._tracker.offset(name) for name in self._tracker.logs}
@@ -110,7 +120,7 @@ class LogFileTask(SourceTask[LogFileConfig]):
         has_seen = any(offset.get("patterns") == checksum(",".join(self.config.files)) for _, offset in known)
         for name, files in self._tracker.logs.items():
             offset = offsets.get(name, {})
-            if "others" in offset or (has_seen and not offset):
+            if "rest" in offset or (has_seen and not offset):
                 continue
             for file in files:
                 if file.is_compressed or not file.listed.is_matched or (offset and file is not files[-1]):
@@ -119,7 +129,6 @@ class LogFileTask(SourceTask[LogFileConfig]):
                     file.seek(position)
                 elif self.config.start == "end" and not known:
                     file.skip_complete_lines(self._line_bytes_max)
-                file.close()
 
     def _on_loss(self, place: Place) -> None:
         lost = f"a file of {place.log} was truncated or removed: lines after byte {place.position} may be lost"
@@ -132,7 +141,7 @@ class LogFileTask(SourceTask[LogFileConfig]):
         records: list[SourceRecord] = []
         has_more = False
         try:
-            self._tracker.scan()
+            has_scanned = self._tracker.scan()
             logs, self._polled_bytes = list(self._tracker.logs.values()), 0
             for _ in logs:
                 files, self._next_log = logs[self._next_log % len(logs)], (self._next_log + 1) % len(logs)
@@ -144,7 +153,8 @@ class LogFileTask(SourceTask[LogFileConfig]):
             time.sleep(PAUSE_S)
             return records
         if not records:
-            self._store_changes()
+            if has_scanned:
+                self._store_changes()
             time.sleep(0 if has_more else PAUSE_S)
         return records
 
@@ -159,26 +169,28 @@ class LogFileTask(SourceTask[LogFileConfig]):
 
     def _read_log(self, files: list[LogFile], records: list[SourceRecord]) -> bool:
         """Read a log's files from the oldest. Return whether more can be read at once."""
-        now, follows_plain = time.monotonic(), False
+        now, follows_plain, has_more, newest = time.monotonic(), False, False, files[-1]
         for file in list(files):
-            is_replaced = self._tracker.is_replaced(file)
-            is_final = file.is_compressed or (is_replaced and now - file.changed_at >= GRACE_S)
-            if file.has_unread and not file.is_copy:
-                if follows_plain and file.position == 0 and max(self._started_at, now - GRACE_S) < file.data_at:
-                    return False
-                if self._read_file(file, records, is_final=is_final):
+            if file.has_unread or not file.is_listed:
+                successor = self._tracker.successor(file)
+                is_deleted = not file.is_listed and file.status().st_nlink == 0
+                quiet_s = quiet_needed_s(file, successor, newest, GRACE_S, is_deleted=is_deleted)
+                is_final, holds_up = now - file.changed_at >= quiet_s, not is_concurrent(file, newest, GRACE_S)
+                if not file.has_unread:
+                    if is_final:
+                        self._tracker.remove(file)
+                elif follows_plain and file.position == 0 and max(self._started_at, now - GRACE_S) < file.data_at:
+                    return has_more
+                elif self._read_file(file, records, is_final=is_final):
+                    has_more = True
+                    if holds_up:
+                        return True
+                elif file.has_unread and holds_up and quiet_s <= GRACE_S:
+                    return has_more  # its last line comes before those of the next file
+                if self._polled_bytes >= 2 * POLL_BYTES_MAX:
                     return True
-                if is_replaced and file.has_unread:  # its last line comes before those of the next file
-                    return False
-            elif not file.is_listed:
-                if is_final:
-                    self._tracker.remove(file)
-            elif not origins(file.listed.path):
-                file.open()  # the descriptor follows the file even if it is deleted or moved elsewhere
-            elif is_final or not is_recent(file.listed):
-                file.close()
             follows_plain |= not file.is_compressed
-        return False
+        return has_more
 
     def _read_file(self, file: LogFile, records: list[SourceRecord], *, is_final: bool) -> bool:
         """Read the next complete records of a file. Return whether the file has more bytes than were inspected."""
@@ -187,7 +199,7 @@ class LogFileTask(SourceTask[LogFileConfig]):
             data = file.peek(count)
             is_full = len(data) == count
             # After a copytruncate rotation, a writer without O_APPEND leaves a run of zero bytes at the start.
-            if hole := len(data) - len(data.lstrip(b"\0")):
+            if not file.line and (hole := len(data) - len(data.lstrip(b"\0"))):
                 file.consume(hole)
                 return True
             ends = record_ends(
@@ -195,42 +207,54 @@ class LogFileTask(SourceTask[LogFileConfig]):
             )
             if ends or not is_full:
                 break
-        is_cut = is_full and not ends and b"\n" not in data
+        is_cut = False
         if is_full and not ends:
-            ends = [data.rfind(b"\n") + 1 or character_boundary(data)]
+            end, is_cut = overlong_end(data, self._begins)
+            ends = [end]
         if ends:
-            position = file.position
-            file.consume(ends[-1])
             self._polled_bytes += ends[-1]
-            records += self._records(file, data, position, ends, is_cut=is_cut)
+            records += self._consume(file, data, ends, is_cut=is_cut)
         if file.is_compressed and not is_full:
             file.skip()
         return is_full
 
-    def _records(
-        self, file: LogFile, data: bytes, position: int, ends: list[int], *, is_cut: bool
-    ) -> list[SourceRecord]:
-        records, partition, offset = [], {"file": file.log}, self._tracker.offset(file.log, file)
+    def _consume(self, file: LogFile, data: bytes, ends: list[int], *, is_cut: bool) -> list[SourceRecord]:
+        """Advance a file's position, and return the records of `data`. With `is_cut`, its only record continues."""
+        position, partition, topic, schema = file.position, {"file": file.log}, self.config.topic, self._format.schema
+        records: list[SourceRecord] = []
+
+        def split(text: str, start: int, before: Json) -> list[SourceRecord]:
+            """Return the parts of a record. The same bytes always get the same key and numbers."""
+            key, _, first = (file.line or f"{_line_key(file, position + start, text)}-0").partition("-")
+            parts = self._splitter.split(text, bytes.fromhex(key), first=int(first), is_continued=is_cut)
+            file.line = f"{key}-{int(first) + len(parts)}" if is_cut else ""
+            for part in parts:
+                part.source_partition, part.source_offset = partition, before
+            return parts
+
+        starts = [0, *ends]
+        if file.line or is_cut:
+            text = data[: ends[0]].decode(errors="replace")
+            records = split(text if is_cut else text.rstrip("\r\n"), 0, self._tracker.offset(file.log, file))
+            del starts[0]
+        file.consume(ends[-1])
+        offset = self._tracker.offset(file.log, file)
         self._stored[file.log] = self._tracker.offset(file.log)
-
-        def add(value: Any, end: int, headers: Any = ()) -> None:
-            record = SourceRecord(
-                topic=self.config.topic,
-                value=value,
-                value_schema=self._format.schema,
-                headers=headers,
-                source_partition=partition,
-                source_offset=offset | {"position": position + end},
-            )
-            records.append(record)
-
-        for start, end in zip([0, *ends], ends, strict=False):
+        self._polled_bytes += len(offset["rest"])
+        if records:
+            records[-1].source_offset = offset | {"position": position + ends[0]}
+        for start, end in pairwise(starts):
             text = data[start:end].lstrip(b"\0").decode(errors="replace").rstrip("\r\n")
-            if is_cut or not self._splitter.fits(value := self._format.parse(text), text):
-                *parts, value = self._splitter.split(text)
-                for part in parts:
-                    add(part, start, CONTINUED)
-            add(value, end, CONTINUED if is_cut else ())
+            after = offset | {"position": position + end}
+            if self._splitter.fits(value := self._format.parse(text), text):
+                records.append(
+                    SourceRecord(
+                        topic=topic, value=value, value_schema=schema, source_partition=partition, source_offset=after
+                    )
+                )
+            else:
+                records += split(text, start, offset | {"position": position + start})
+                records[-1].source_offset = after
         return records
 
     def stop(self) -> None:

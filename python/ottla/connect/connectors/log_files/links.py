@@ -7,17 +7,35 @@ import stat
 from contextlib import suppress
 from typing import Final
 
+from ottla.connect.connectors.log_files.core.files import FileId, Listed
+from ottla.connect.connectors.log_files.core.names import name_of, precedes
+
 _LINKS_MAX: Final = 40
 _DIRECTORY: Final = getattr(os, "O_PATH", os.O_RDONLY) | os.O_DIRECTORY | os.O_NOFOLLOW
 
 
-def _resolve(path: str) -> tuple[os.stat_result, set[int]]:
-    """Return the status of a file, and the owners of the links on the way. Descriptors rule out a swap in between."""
+def target_of(path: str) -> str:
+    """Return the path at which a chain of links ends. No file needs to be there."""
+    with suppress(OSError):
+        for _ in range(_LINKS_MAX):
+            path = os.path.join(os.path.dirname(path), os.readlink(path))
+    return path
+
+
+def _resolve(path: str, beside: str) -> tuple[os.stat_result, set[int]]:
+    """Return the status of a file, and the owners of the links on the way. Descriptors rule out a swap in between.
+
+    Args:
+        path: The path to follow.
+        beside: The name of an earlier file in the folder where `path` ends. If given, that file is meant.
+    """
     names, owners = list(reversed(path.split("/"))), list[int]()
     directory = os.open("/" if path.startswith("/") else ".", _DIRECTORY)
     try:
         while len(owners) <= _LINKS_MAX:
             name = names.pop() or "."
+            if beside and not names and not _is_link(name, directory) and precedes(beside, name):
+                return os.lstat(beside, dir_fd=directory), set(owners)
             status = os.lstat(name, dir_fd=directory)
             if stat.S_ISLNK(status.st_mode):
                 owners.append(status.st_uid)
@@ -35,18 +53,26 @@ def _resolve(path: str) -> tuple[os.stat_result, set[int]]:
     raise FileNotFoundError(path)
 
 
-def link_problem(path: str, file_id: tuple[int, int]) -> str | None:
-    """Return why a listed file must not be read through this path, or None if it may.
+def _is_link(name: str, directory: int) -> bool:
+    with suppress(FileNotFoundError):
+        return stat.S_ISLNK(os.lstat(name, dir_fd=directory).st_mode)
+    return False
+
+
+def link_problem(listed: Listed, file_id: FileId) -> str | None:
+    """Return why a listed file must not be read, or None if it may. A file beside a target counts as a target.
 
     Raises:
         OSError: The path no longer leads to that file.
     """
     with suppress(OSError):
-        status, owners = _resolve(path)
+        status, owners = _resolve(listed.link or listed.path, listed.link and name_of(listed.path))
         if (status.st_dev, status.st_ino) == file_id:
             if strangers := owners - {0, os.geteuid(), status.st_uid}:
                 return f"user {min(strangers)} owns a symbolic link in its path, but not the file: list the file itself"
             return None
-    if ((status := os.stat(path)).st_dev, status.st_ino) != file_id:
-        raise FileNotFoundError(path)
+    if ((status := os.stat(listed.path)).st_dev, status.st_ino) != file_id:
+        raise FileNotFoundError(listed.path)
+    if listed.link and not precedes(name_of(listed.path), name_of(target_of(listed.link))):
+        raise FileNotFoundError(listed.link)
     return "a symbolic link in its path, such as one in /proc, does not name its target: list the file itself"

@@ -6,80 +6,33 @@ a file that no position fits is read from the beginning. A log's source offset h
 
 from __future__ import annotations
 
+import heapq
 import logging
 import os
-import re
 import time
-import zlib
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, Final
 
-import msgspec
-
 from ottla.connect.access import path_problem
-from ottla.connect.api import Json
+from ottla.connect.connectors.log_files import log_file
+from ottla.connect.connectors.log_files.core.files import File, FileId, Listed, Moved, Place, checksum, packed
+from ottla.connect.connectors.log_files.core.matching import Copies, Matching, inherit, oldest_first, restore
+from ottla.connect.connectors.log_files.core.names import name_of, origins, shape, widest_log
 from ottla.connect.connectors.log_files.links import link_problem
-from ottla.connect.connectors.log_files.log_file import LogFile, Moved, is_complete, is_recent
-from ottla.connect.connectors.log_files.names import COMPRESSED, FileId, Listed, age_rank, list_files, log_of, origins
+from ottla.connect.connectors.log_files.listing import list_files
+from ottla.connect.connectors.log_files.log_file import LogFile, is_recent
 
 log = logging.getLogger("ottla.connect.log_files")
 
-_PLACE: Final = re.compile(r"(\d{1,20}):(\d{1,18}):([0-9a-f]{16}):(\d{1,10}):([acz]*)")
-
-
-def checksum(text: str) -> int:
-    return zlib.crc32(text.encode(errors="surrogateescape"))
-
-
-class Place(msgspec.Struct, frozen=True, kw_only=True):
-    """A stored position.
-
-    Attributes:
-        log: The source partition.
-        inode: The file's inode, which is only a hint.
-        extent: The position to which `digest` belongs.
-        position: The position at which to resume. It is lower after a poll that was written only in part.
-        digest: The file's fingerprint.
-        family: The checksum of `log_of` the file's path.
-        flags: `a` if the file may have unread lines, `c` for `may_be_copy`, and `z` for `is_done`.
-    """
-
-    log: str
-    inode: int
-    extent: int
-    position: int
-    digest: str
-    family: int
-    flags: str
-
-    def __str__(self) -> str:
-        return f"{self.inode}:{self.extent}:{self.digest}:{self.family}:{self.flags}"
-
-    def fits(self, file: LogFile) -> bool:
-        if "z" in self.flags:
-            is_same_size = file.is_compressed and file.listed.size == self.extent
-            return is_same_size and file.fingerprint(self.extent, is_raw=True) == self.digest
-        return not file.is_done and file.fingerprint(self.extent) == self.digest
-
-
-def places_of(name: str, offset: Json) -> Iterator[Place]:
-    """Yield the positions in a log's source offset."""
-    for key in ("current", "others"):
-        for inode, extent, digest, family, flags in _PLACE.findall(str(offset.get(key, ""))):
-            position = offset.get("position") if key == "current" else None
-            yield Place(
-                log=name,
-                inode=int(inode),
-                extent=int(extent),
-                position=position if isinstance(position, int) and 0 <= position < 1 << 62 else int(extent),
-                digest=digest,
-                family=int(family),
-                flags=flags,
-            )
-
-
-def _family(file: LogFile) -> int:
-    return checksum(log_of(file.listed.path))
+CROWDED_ENTRIES = 1000
+"""Folders with more entries are scanned less often, so that scans take a constant share of the time."""
+_PAUSE_PER_ENTRY_S: Final = 200e-6
+_SMALL_BYTES: Final = 16 * 1024
+_MOVED_AWAY: Final = (
+    "%s was moved to a path that `files` does not select. Add that path, or lines are lost if the log is rotated twice "
+    "between two scans, or while the connector is stopped"
+)
 
 
 class Tracker:
@@ -89,194 +42,251 @@ class Tracker:
         logs: The files of each source partition, oldest first.
     """
 
-    def __init__(self, patterns: Sequence[str], places: Sequence[Place], on_loss: Callable[[Place], None]) -> None:
-        self._patterns, self._on_loss = patterns, on_loss
+    def __init__(
+        self, patterns: Sequence[str], places: Sequence[Place], on_loss: Callable[[Place], None], hold_s: float
+    ) -> None:
+        """`hold_s` is how long a file that may be a copy waits for the truncation of its original."""
+        self._patterns, self._on_loss, self._hold_s = patterns, on_loss, hold_s
         self._files: dict[FileId, LogFile] = {}
-        self._by_path: dict[str, LogFile] = {}
+        self._opened: dict[LogFile, None] = {}
+        self._by_path: dict[int, LogFile] = {}
         self._orphans = list(places)
-        """The positions without a file. They are kept while their log has no file, as on an unmounted volume."""
+        """The positions without a file. They are kept while their family has no file, as on an unmounted volume."""
         self._changed: set[LogFile] = set()
         """The files whose consumed part must be verified."""
-        self._needs_matching = True
+        self._incomplete: dict[FileId, tuple[Listed, bool]] = {}
+        """The compressed files that are being written, and whether each was tested in that state."""
+        self._needs_matching, self._scan_due = True, 0.0
         self._skipped: set[str] = set()
         self.logs: dict[str, list[LogFile]] = {}
 
     def close(self) -> None:
-        for file in self._files.values():
+        for file in list(self._opened):
             file.close()
-
-    def place(self, file: LogFile) -> Place:
-        is_active = file.has_unread or self.logs.get(file.log, [None])[-1] is file
-        return Place(
-            log=file.log,
-            inode=file.id[1],
-            extent=file.position,
-            position=file.position,
-            digest=file.digest,
-            family=_family(file),
-            flags="a" * is_active + "c" * file.may_be_copy + "z" * file.is_done,
-        )
 
     def offset(self, name: str, current: LogFile | None = None) -> dict[str, Any]:
         """Return a log's source offset. Its `position` is that of `current`, by default the newest file."""
-        files = self.logs.get(name, [])
-        current = current or (files[-1] if files else None)
-        others = [self.place(file) for file in files if file is not current]
-        others += [place for place in self._orphans if place.log == name]
-        offset: dict[str, Any] = {"patterns": checksum(",".join(self._patterns)), "others": " ".join(map(str, others))}
-        return offset | {"position": current.position, "current": str(self.place(current))} if current else offset
+        last = files[-1] if (files := self.logs.get(name, [])) else None
+        current = current or last
+        others = [file.stored(is_last=file is last) for file in files if file is not current]
+        others += [str(place) for place in self._orphans if place.log == name]
+        offset: dict[str, Any] = {"patterns": checksum(",".join(self._patterns)), "rest": packed(" ".join(others))}
+        if current:
+            offset |= {"position": current.position, "current": current.stored(is_last=current is last)}
+        return offset
 
-    def is_replaced(self, file: LogFile) -> bool:
-        """Return whether a file's writer has switched to another file."""
-        if not file.is_listed:
-            current = self._by_path.get(file.listed.path)
-            return file.status().st_nlink == 0 or bool(current and current.listed.size)
-        return file.is_compressed or any(current.listed.size for current in self._current_files(file))
-
-    def _current_files(self, file: LogFile) -> list[LogFile]:
-        return [self._by_path[origin] for origin in origins(file.listed.path) if origin in self._by_path]
+    def successor(self, file: LogFile) -> LogFile | None:
+        """Return the file that has taken this one's path, once it has content."""
+        found = self._by_path.get(file.home)
+        return found if found and found is not file and found.listed.size else None
 
     def on_moved(self) -> None:
         """Verify the open files in the next scan. A rewrite may have kept a file's size and modification time."""
-        self._changed.update(file for file in self._files.values() if file.is_open)
+        self._changed.update(file for file in self._opened if file.is_done or not file.is_compressed)
+        self._scan_due = 0.0
 
     def remove(self, file: LogFile) -> None:
-        """Stop following a file that is no longer listed."""
-        self._files.pop(file.id).close()
-        self._changed.discard(file)
-        self.logs[file.log].remove(file)
+        """Stop following a file that is no longer listed, unless it is still being compressed or copied."""
+        copies = [other for other in self._files.values() if other.copy and other.copy.of == file.inode]
+        if not self._incomplete and all(time.monotonic() - copy.changed_at >= self._hold_s for copy in copies):
+            for copy in copies:
+                copy.seek(copy.position if copy.copy and copy.copy.is_likely else 0)
+            if file.status().st_nlink and file.log not in self._skipped:
+                self._skipped.add(file.log)
+                log.warning(_MOVED_AWAY, file.listed.path)
+            self._drop(file)
+            self.logs[file.log].remove(file)
 
-    def scan(self) -> None:
-        """Update the files and move the positions to where their content is now.
+    def scan(self) -> bool:
+        """Update the files and move the positions to where their content is now. Return False if no scan is due.
 
         Raises:
             Moved: A rotation is in progress. Scan again before reading.
             PermissionError: A matching file cannot be read.
         """
-        if (listed := list_files(self._patterns)) is None:
-            raise Moved
-        self._update(self._usable(listed))
-        files = list(self._files.values())
-        self._by_path = {file.listed.path: file for file in files if file.is_listed}
-        # Find copies before verifying the originals, so that a truncation in between is seen by the verification.
-        copies = {file: original for file in files if (original := self._original(file))}
-        for file in files:
-            if (file in self._changed or file in copies.values()) and not file.is_unchanged():
+        if (now := time.monotonic()) < self._scan_due:
+            return False
+        listed, entries = list_files(self._patterns)
+        self._update(listed, now)
+        for file in list(self._changed):
+            if not file.is_unchanged():
                 self._orphan(file)
                 raise Moved
-        self._changed.clear()
+            self._changed.remove(file)
+        self._by_path = {checksum(file.listed.path): file for file in self._files.values() if file.is_listed}
         if self._needs_matching:
-            self._match()
-        for file in files:
-            file.is_copy = file in copies and file.may_be_copy
-            if file.is_copy:
-                file.seek(max(file.position, min(copies[file].position, file.listed.size)))
-        self.logs = {}
-        for file in sorted(self._files.values(), key=self._order):
-            self.logs.setdefault(file.log, []).append(file)
+            self._match(now)
+        awaited = {place.inode for place in self._orphans} if self._incomplete else set()
+        Copies(self._files.values(), self._opened, now, self._hold_s).update(awaited)
+        self._order()
+        self._keep_open()
+        self._scan_due = now + entries * _PAUSE_PER_ENTRY_S if entries > CROWDED_ENTRIES else 0.0
+        return True
 
-    @staticmethod
-    def _order(file: LogFile) -> tuple[Any, ...]:
-        return file.is_listed, age_rank(file.listed.path), file.listed.modified_ns
+    def _is_allowed(self, file_id: FileId, found: Listed) -> bool:
+        is_readable = found.is_matched or os.access(found.path, os.R_OK)
+        try:
+            problem = path_problem(found.path) or link_problem(found, file_id)
+        except OSError:
+            raise Moved from None
+        if problem := problem or (None if is_readable else "the worker's user cannot read it"):
+            if found.path not in self._skipped:
+                log.warning("%s is skipped: %s", found.path, problem)
+            self._skipped.add(found.path)
+        return not problem
 
-    def _usable(self, listed: Mapping[FileId, Listed]) -> dict[FileId, Listed]:
-        """Leave out forbidden files, and compressed ones that are still being written."""
-        usable, by_path = {}, {found.path: found for found in listed.values()}
-        for file_id, found in listed.items():
-            if file_id not in self._files or self._files[file_id].listed.path != found.path:
-                source = by_path.get(found.path.rpartition(".")[0]) if found.path.endswith(COMPRESSED) else None
-                if source is not None and found.modified_ns // 10**9 >= source.modified_ns // 10**9:
-                    continue
-                is_readable = found.is_matched or os.access(found.path, os.R_OK)
-                try:
-                    problem = path_problem(found.path) or link_problem(found.path, file_id)
-                except OSError:
-                    raise Moved from None
-                if problem := problem or (None if is_readable else "the worker's user cannot read it"):
-                    if found.path not in self._skipped:
-                        log.warning("%s is skipped: %s", found.path, problem)
-                    self._skipped.add(found.path)
-                    continue
-                # Logback compresses a file from a temporary name. Wait until the compressed file is complete, because
-                # only then can it be matched to a stored read position.
-                if found.path.endswith(COMPRESSED) and is_recent(found) and not is_complete(found):
-                    raise Moved
-            usable[file_id] = found
-        return usable
-
-    def _update(self, listed: Mapping[FileId, Listed]) -> None:
+    def _update(self, listed: Mapping[FileId, Listed], now: float) -> None:
         for file in list(self._files.values()):
-            found = listed.get(file.id)
-            if found is None and file.is_open and not file.is_compressed:
-                status, file.is_listed = file.status(), False
-                found = file.listed._replace(size=status.st_size, modified_ns=status.st_mtime_ns)
-            elif found is None or found.path != file.listed.path or not file.is_listed:
+            if (found := listed.get(file.id)) == file.listed and file.is_listed:
+                continue
+            if found and (found.path, found.link) != (file.listed.path, file.listed.link):
+                found = found if self._is_allowed(file.id, found) else None
+            # Only an open descriptor keeps an inode from being reused.
+            is_held, is_listed = file in self._opened and not file.is_compressed, found is not None
+            if found is None and is_held and not file.is_new:
+                found = file.listed._replace(size=(status := file.status()).st_size, modified_ns=status.st_mtime_ns)
+            is_modified = not found or (found.size, found.modified_ns) != (file.listed.size, file.listed.modified_ns)
+            if not found or (not is_held and (is_modified or found.path != file.listed.path)):
                 self._orphan(file)
                 continue
-            if found != file.listed:
-                file.changed_at = time.monotonic()
-                file.data_at = file.data_at if file.listed.size else file.changed_at
-                file.listed = found
+            if is_modified or is_listed != file.is_listed:
+                file.changed_at, file.data_at = now, file.data_at if file.listed.size else now
+                file.has_grown |= is_modified
                 self._changed.add(file)
+            self._needs_matching |= is_listed != file.is_listed or (is_modified and file.is_undecided)
+            file.is_undecided &= found.path == file.listed.path
+            file.listed, file.is_listed = found, is_listed
+        incomplete = {}
         for file_id in listed.keys() - self._files.keys():
-            self._files[file_id] = LogFile(file_id, listed[file_id])
-            self._needs_matching = True
+            if self._is_allowed(file_id, found := listed[file_id]):
+                file = LogFile(file_id, found, now, self._opened)
+                if file.is_compressed and is_recent(found) and (state := self._if_incomplete(file)):
+                    incomplete[file_id] = state
+                else:
+                    self._files[file_id], self._needs_matching = file, True
+        self._needs_matching |= bool(self._incomplete) and not incomplete
+        self._incomplete = incomplete
+
+    def _if_incomplete(self, file: LogFile) -> tuple[Listed, bool] | None:
+        """Test a compressed file. One that is large is not decompressed again until it has stopped growing."""
+        before, was_tested = self._incomplete.get(file.id, (None, False))
+        try:
+            if before == file.listed and was_tested:
+                return before, True
+            if before and before != file.listed and file.listed.size > _SMALL_BYTES:
+                return file.listed, False
+            return None if file.is_complete() else (file.listed, True)
+        finally:
+            file.close()
 
     def _orphan(self, file: LogFile) -> None:
         if not file.is_new:
-            self._orphans.append(self.place(file))
-        self._files.pop(file.id).close()
-        self._changed.discard(file)
+            self._orphans.append(file.place(is_last=self.logs.get(file.log, [None])[-1] is file))
+        self._drop(file)
         self._needs_matching = True
 
-    def _original(self, file: LogFile) -> LogFile | None:
-        """Return the current log if a rotated file is a copy of its beginning, as it is during copytruncate."""
-        if file.may_be_copy and file.has_unread and not file.is_compressed:
-            for current in self._current_files(file):
-                if (found := current.fingerprint(file.listed.size)) and found == file.fingerprint(file.listed.size):
-                    return current
-        return None
+    def _drop(self, file: LogFile) -> None:
+        self._files.pop(file.id).close()
+        self._changed.discard(file)
 
-    def _match(self) -> None:
+    def _match(self, now: float) -> None:
         """Give each position without a file to the file that has its content."""
-        families: dict[int, list[LogFile]] = {}
-        for file in sorted((file for file in self._files.values() if file.is_listed), key=self._order):
-            families.setdefault(_family(file), []).append(file)
-        for file in [file for file in self._files.values() if not file.is_listed and file.listed.size]:
-            size, new = file.listed.size, (other for other in families.get(_family(file), ()) if other.is_new)
-            if any(other.fingerprint(size) == file.fingerprint(size) for other in new):  # it was compressed
-                self._orphan(file)
-        by_inode = {file.id[1]: file for file in self._files.values() if file.is_new}
-        for place in list(self._orphans):
-            same = by_inode.get(place.inode)
-            if same and same.is_new and (place.extent or place.family == _family(same)) and place.fits(same):
-                self._assign(place, same)
-        for place in sorted(self._orphans, key=lambda place: -place.extent):
-            if files := families.get(place.family):
-                self._match_by_content(place, files)
+        self._adopt(file for file in self._files.values() if file.is_new and file.is_listed)
+        unlisted = {
+            file.whole_place(is_deleted=file.status().st_nlink == 0): file
+            for file in list(self._opened)
+            if not file.is_listed and file.listed.size
+        }
+        matching = Matching([*self._orphans, *unlisted], self._files.values())
+        inodes = {place.inode: file.inode for file, place in matching.found.items()}
         for file in self._files.values():
-            file.is_new = False
+            if file.copy and file not in matching.found:
+                file.copy = file.copy._replace(of=inodes.get(file.copy.of, file.copy.of))
+        for found, place in matching.found.items():
+            restore(found, place._replace(of=inodes.get(place.of, place.of)), now + self._hold_s)
+            if place in unlisted:  # it was compressed, or copied to another folder
+                self._drop(unlisted[place])
+            else:
+                self._orphans.remove(place)
+        self._orphans = [place for place in matching.lost if place not in unlisted]
+        if not self._incomplete:  # their content may be in a file that is being compressed
+            self._give_up()
         self._needs_matching = False
 
-    def _match_by_content(self, place: Place, files: Sequence[LogFile]) -> None:
-        candidates = (file for file in files if file.is_new or (file.may_be_copy and file.position <= place.extent))
-        if place.extent and (found := next(filter(place.fits, candidates), None)):
-            self._assign(place, found)
-            return
-        # Lines that were read between the copy and the truncation put the position beyond the end of the copy.
-        copies = [file for file in files if file.may_be_copy and 0 < file.position == file.listed.size]
-        if place.extent and "a" in place.flags and "c" not in place.flags and not copies:
-            self._on_loss(place)
-        for file in copies:
-            file.may_be_copy = False
-        self._orphans.remove(place)
+    def _adopt(self, new: Iterable[LogFile]) -> None:
+        """Count a rotated file in another folder, as with `olddir`, to the only log that has its name."""
+        logs = defaultdict[str, set[str]](set)
+        for name in {file.log for file in self._files.values() if not file.is_new or file.listed.path == file.log}:
+            logs[name_of(name)].add(name)
+        for place in self._orphans:
+            logs[name_of(place.log)].add(place.log)
+        for file in new:
+            if file.listed.path != file.log and not file.listed.link and len(found := logs[name_of(file.log)]) == 1:
+                (file.log,) = found
 
-    def _assign(self, place: Place, file: LogFile) -> None:
-        file.open()
-        file.is_done = "z" in place.flags
-        if place.position <= place.extent or file.fingerprint(place.position) is not None:
-            file.seek(max(place.position, file.position))
-        file.log, file.is_new, file.may_be_copy = place.log, False, "c" in place.flags
-        self._orphans.remove(place)
-        if not file.has_unread and origins(file.listed.path):
-            file.close()
+    def _give_up(self) -> None:
+        """Drop the positions that fit no file, and report those that had more to read."""
+        families, copies = {file.family for file in self._files.values() if file.is_listed}, defaultdict(list)
+        for file in self._files.values():
+            if file.copy:
+                copies[file.copy.of].append(file)
+        kept = []
+        for place in self._orphans:
+            # Lines that were read between the copy and the truncation put the position beyond the end of the copy.
+            if "d" not in place.flags and sum(inherit(copy, place) for copy in copies.pop(place.inode, ())):
+                continue
+            if place.extent and place.family not in families:
+                kept.append(place if "d" in place.flags else place._replace(flags=place.flags + "d"))
+            elif place.extent and "a" in place.flags:
+                self._on_loss(place)
+        self._orphans = kept
+
+    def _order(self) -> None:
+        """Rank the new files, and note which of them were rotated before they were first seen."""
+        if new := [file for file in self._files.values() if file.is_new]:
+            known = sorted((file for file in self._files.values() if not file.is_new), key=lambda file: file.rank)
+            rotated = {(file.log, shape(file.listed.path)) for file in known if not file.is_at_home}
+            for file in new:
+                if not file.listed.is_matched:
+                    file.home = self._origin(file)
+                    continue
+                for name in (file.log, widest_log(file.listed.path)):
+                    if file.listed.path != name and (name, shape(file.listed.path)) in rotated:
+                        file.log = name
+                        file.home = self._origin(file)
+            ranks = {file.log: file.rank for file in known}
+            logs, begun = {file.log for file in new}, {file.log: file.rank for file in known if file.position}
+            unread = [
+                file for file in known if file.log in logs and file.is_listed and file.rank > begun.get(file.log, 0)
+            ]
+            for found in oldest_first([*new, *unread], known):
+                found.is_new, found.rank = False, ranks.get(found.log, 0) + 1
+                ranks[found.log] = found.rank
+        self.logs = {}
+        for file in sorted(
+            self._files.values(),
+            key=lambda file: (file.log, file.is_listed and file.listed.path == file.log, file.rank),
+        ):
+            self.logs.setdefault(file.log, []).append(file)
+
+    def _origin(self, file: File) -> int:
+        paths = [file.listed.link] if file.listed.link else origins(file.listed.path)
+        return next((found for path in paths if (found := checksum(path)) in self._by_path), checksum(file.log))
+
+    def _keep_open(self) -> None:
+        """Hold the files that may still be written. A descriptor follows a file that is deleted or moved elsewhere."""
+        recent_ns = time.time_ns() - log_file.RECENT_NS
+        active = (
+            file
+            for files in self.logs.values()
+            for file in files
+            if file.is_listed and not file.is_compressed and (file is files[-1] or file.listed.modified_ns > recent_ns)
+        )
+        held = heapq.nlargest(
+            log_file.OPEN_FILES_MAX // 2, active, key=lambda file: (file.is_at_home, file.listed.modified_ns)
+        )
+        for file in self._opened.keys() - held:
+            if file.is_listed and not (file.has_unread and file.position):
+                file.close()
+        for file in held:
+            file.open()

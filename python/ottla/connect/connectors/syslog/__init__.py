@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import secrets
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from typing import Annotated
@@ -11,7 +12,7 @@ import trio
 
 from ottla.connect.api import ConnectError, Connector, Setting, SourceContext, SourceRecord, SourceTask
 from ottla.connect.connectors.ports import SECURITY_KEYS, check_open_host
-from ottla.connect.connectors.record_size import CONTINUED, MessageSplitter, record_bytes_max
+from ottla.connect.connectors.record_size import MessageSplitter, record_bytes_max
 from ottla.connect.connectors.syslog.format import SCHEMA, Frames, FramingError, parse
 
 log = logging.getLogger("ottla.connect.syslog")
@@ -145,13 +146,11 @@ class SyslogTask(SourceTask[SyslogConfig]):
             await self._emptied.wait()
         self._queued_bytes += len(message)
         value = parse(message, sender=sender, year=datetime.now(UTC).year)
-        if not self._splitter.fits(value, text := message.decode(errors="replace")):
-            *parts, value = self._splitter.split(text)
-            for part in parts:
-                await self._send.send(
-                    SourceRecord(topic=self.config.topic, value=part, value_schema=SCHEMA, headers=CONTINUED)
-                )
-        await self._send.send(SourceRecord(topic=self.config.topic, value=value, value_schema=SCHEMA))
+        if self._splitter.fits(value, text := message.decode(errors="replace")):
+            await self._send.send(SourceRecord(topic=self.config.topic, value=value, value_schema=SCHEMA))
+        else:
+            for part in self._splitter.split(text, secrets.token_bytes(8)):
+                await self._send.send(part)
 
     async def poll(self) -> list[SourceRecord]:
         records = []

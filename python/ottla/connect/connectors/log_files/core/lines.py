@@ -33,6 +33,15 @@ def record_ends(
     return [*found, ends[-1]] if ends_record else found
 
 
-def character_boundary(data: bytes) -> int:
-    """Return where to cut an overlong line: before its last character, which may be incomplete UTF-8."""
-    return next((at for at in range(len(data) - 1, len(data) - 5, -1) if data[at] & 0xC0 != 0x80), len(data))
+def overlong_end(data: bytes, begins: Pattern | re.Pattern[str] | None) -> tuple[int, bool]:
+    """Return where to end a record if `data` has no complete one, and whether the record continues there.
+
+    A record that continues always has a byte left, so that its last part can be marked as the last.
+    """
+    line_feed = data.rfind(b"\n")
+    if line_feed >= 0 and begins and begins.match(data[line_feed + 1 :].decode(errors="replace")):
+        return line_feed + 1, False
+    if line_feed > 0:
+        return line_feed, True
+    # The last character may be incomplete UTF-8.
+    return next((at for at in range(len(data) - 1, len(data) - 5, -1) if data[at] & 0xC0 != 0x80), len(data) - 1), True

@@ -1,0 +1,1 @@
+"""The decisions of the log file source. Sans-I/O."""
