@@ -183,7 +183,7 @@ compat: $(NATIVE) compat-tools
 
 # The part of `make connect` that CI runs: MySQL into OpenSearch, and the systems that start in a moment.
 connect-tools:
-	tests/systems/install.sh mariadb opensearch postgresql redis nginx
+	tests/systems/install.sh mariadb opensearch postgresql redis nginx logrotate
 
 connect-light: $(NATIVE) $(TEST_DEPS) connect-tools
 	$(BIN)/python -m pytest -m light --numprocesses 2 --dist loadfile $(SLOWEST) $(PYTEST_ARGS) tests/systems

@@ -86,7 +86,10 @@ for name in "$@"; do
         --no-deps duckdb==1.5.5 duckdb-extension-{avro,iceberg}==1.5.5
       touch "$tools/duckdb/.done"
       ;;
-    logrotate) package logrotate logrotate ;;
+    logrotate)
+      package logrotate logrotate
+      package faketime faketime
+      ;;
     minio) conda minio minio-server=2025.01.20.14.49.07 ;;
     mariadb) package mariadbd mariadb-server ;;
     mongodb) conda mongodb mongodb=8.0 ;;
