@@ -12,7 +12,7 @@ TABLES: Final = tuple(
     ROOT / "python" / "ottla" / "broker" / "config" / name
     for name in ("__init__.py", "keys", "effective.py", "group.py", "topic.py")
 )
-OTHERS: Final = tuple(ROOT / "python" / "ottla" / name for name in ("client", "streams", "registry", "cli"))
+OTHERS: Final = tuple(ROOT / "python" / "ottla" / name for name in ("client", "connect", "streams", "registry", "cli"))
 """These packages have separate config keys, some with the same names."""
 SOURCES: Final = "\n".join(
     path.read_text()
