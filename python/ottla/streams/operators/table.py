@@ -391,7 +391,7 @@ class Suppress(TableNode):
         for node in self.aggregations:
             node.stream_time = max(node.stream_time, self.stream_time)
         buffer, due = self._buffer, self.stream_time - self._wait_ms
-        is_due = buffer.earliest <= due
+        is_due: bool = buffer.earliest <= due
         buffer.evict_while(lambda: buffer.earliest <= due, self._emit)
         return is_due
 
