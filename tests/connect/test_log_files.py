@@ -489,3 +489,15 @@ def test_a_log_of_many_files_has_a_small_offset(tmp_path: Path) -> None:
     log.rename(tmp_path / "a.log.300").write_text("1\n2\n")
     with source:
         assert rest(source) == ["2"]
+
+
+def test_a_deleted_file_does_not_claim_a_file_that_is_being_compressed(tmp_path: Path) -> None:
+    (log := tmp_path / "a.log").write_text("#\n")
+    with follow(log) as source:
+        assert rest(source) == ["#"]
+        log.rename(tmp_path / "a.log.1")
+        log.write_text("#\n1\n")
+        assert rest(source) == ["#", "1"]
+        log.rename(tmp_path / "a.log.1")
+        (tmp_path / "a.log.1.gz").write_bytes(gzip.compress(b"#\n1\n"))
+        assert rest(source) == []

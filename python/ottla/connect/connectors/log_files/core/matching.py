@@ -54,7 +54,7 @@ class Matching:
         self.found: dict[File, Place] = {}
         self._candidates = [file for file in files if file.is_listed and self._is_candidate(file)]
         self._by_head: dict[tuple[int, bool], dict[int, list[File]]] = {}
-        self._paths = {file.listed.path for file in self._candidates}
+        self._by_path = {file.listed.path: file for file in files if file.is_listed}
         self._current: dict[str, File] = {}
         self._owners = defaultdict[int, set[str]](set)
         """By family: the logs that have had a file in it."""
@@ -153,21 +153,22 @@ class Matching:
             taken = self.found.get(file)
             is_likely = "l" in taken.flags if taken else file.copy.is_likely if file.copy else None
             copied = {True: -1 - file.listed.size, None: 0, False: 1}[is_likely]
-            is_beside_source = file.is_compressed and uncompressed(file.listed.path) in self._paths
-            return (
-                is_beside_source,
-                copied,
-                file.stamp != place.stamp,
-                file.inode != place.inode or file.listed.path == place.log,
-            )
+            return copied, file.stamp != place.stamp, file.inode != place.inode or file.listed.path == place.log
 
         files = [file for file in self._with_head(place) if self._is_free(place, file) and is_eligible(file)]
         for file in sorted(files, key=preference):
-            is_whole = "c" not in place.flags or file.length() == place.extent
-            if is_whole and not self._is_later(place, file) and self._fits(place, file):
+            is_possible = (
+                file.length() == place.extent if "c" in place.flags else not self._is_beside_source(place, file)
+            )
+            if is_possible and not self._is_later(place, file) and self._fits(place, file):
                 self._assign(place, file)
                 return True
         return False
+
+    def _is_beside_source(self, place: Place, file: File) -> bool:
+        """Return whether a file was compressed from one that is still there, and so takes only that one's position."""
+        source = self._by_path.get(uncompressed(file.listed.path), file)
+        return source is not file and "z" not in place.flags and _begins_with(source, file)
 
     def _is_later(self, place: Place, file: File) -> bool:
         """Return whether a file only begins like a rotated one: it is the log, or was written after the next one."""
