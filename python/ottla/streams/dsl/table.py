@@ -73,7 +73,7 @@ def transform_values(
 ) -> Table:
     store = None if materialized is None or materialized.name is None else _named_store(table, materialized, "")
     operator = TableTransformValues(table.operator, supplier, None if store is None else store.name)
-    return _derive(table, "KTABLE-TRANSFORMVALUES-", operator, name, store, None, connected=stores)
+    return _derive(table, "KTABLE-TRANSFORMVALUES-", operator, name, store, materialized, connected=stores)
 
 
 def _named_store(
@@ -104,9 +104,10 @@ def _derive(
     step = Step(flow.plan.new_name(prefix, name), operator, stores=stores, connected=connected)
     if store is not None:
         step.versioned = store.options.versioned
-        key_serde, value_serde = store.options.key_serde or key_serde, store.options.value_serde or value_serde
     elif materialized is not None and "unnamed-materialized" in flow.plan.config._kafka_exact:
         step.versioned = False  # in Kafka, an unnamed Materialized makes the result unversioned
+    if materialized is not None:
+        key_serde, value_serde = materialized.key_serde or key_serde, materialized.value_serde or value_serde
     return Table(flow.then(step, key_serde=key_serde, value_serde=value_serde), operator, operator.store_name)
 
 
