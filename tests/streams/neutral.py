@@ -467,6 +467,7 @@ DIFFERENCES = {
     "foreign-key-removal": "An inner foreign-key join whose row changes again before its response",
     "window-expiry": "Joins of windowed tables, and windowed cogroups",
     "suppressed-old": "Regrouping after `suppress`",
+    "former-value": "The valid update after a skipped update of a table",
     "one-flush": "A cache that is written while another is flushed",
     "failures": "Valid topologies and records",
 }

@@ -23,6 +23,7 @@ DIFFERING = {
     "failures": "r1-72 r1-218 g1-493 g101-598 g102-636 g102-8008 g102-8067",
     "final-once": "suppress-sessions-1",
     "foreign-key-removal": "g102-3723",
+    "former-value": "g101-1045",
     "join-edge": "q04",
     "late-session": "q20 q20-memory sessions-no-grace-1 sessions-no-grace-2 g102-2563 g102-5526",
     "old-aggregate": "g101-1045 g102-1650 g102-3723",

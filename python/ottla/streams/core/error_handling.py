@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from ottla._schemas.pending import RegistryUnavailable
-from ottla.streams.config import ErrorHandler, FailedRecord
+from ottla.streams.config import ErrorHandler, FailedRecord, log_and_fail
 from ottla.streams.core.collector import ChangelogTooLarge, OutputRecord
 from ottla.streams.core.context import TaskContext
 from ottla.streams.errors import KeyIdentityError, StorageError, StreamsError
@@ -34,7 +34,22 @@ def handle_error(context: TaskContext, handler: ErrorHandler, node: str, error: 
         raise HandledError(node, error)
 
 
-def should_fail(context: TaskContext, handler: ErrorHandler, node: str, error: Exception) -> bool:
+def handle_former_value_error(node: Node, new: object, error: Exception) -> None:
+    """A function has raised for a row's former value. Return if `new`, its result for the update, is to be forwarded.
+
+    That value was skipped when it arrived, so there is no result to retract, and the update is not at fault. Without
+    `new`, the update could only remove an earlier result, which is unknown. It then fails like any other record.
+    """
+    context = node.context
+    if new is None or context.config.processing_handler is log_and_fail or "former-value" in context.config._kafka_exact:
+        raise error
+    if should_fail(context, context.config.processing_handler, node.name, error, is_former=True):
+        raise HandledError(node.name, error)
+
+
+def should_fail(
+    context: TaskContext, handler: ErrorHandler, node: str, error: Exception, *, is_former: bool = False
+) -> bool:
     """Call the handler for the current record, and write a dead letter if a topic is configured."""
     if isinstance(error, StorageError | RegistryUnavailable | KeyIdentityError):  # the record is not at fault
         return True
@@ -45,11 +60,12 @@ def should_fail(context: TaskContext, handler: ErrorHandler, node: str, error: E
     at = context.source
     failed = FailedRecord(node, at.topic, at.partition, at.offset, context.timestamp, at.headers, at.key, at.value)
     verdict = handler(failed, error)
-    if (topic := context.config.dead_letter_topic) is not None:
+    if (topic := context.config.dead_letter_topic) is not None and not is_former:
         context.collector.rows.append(_dead_letter(context, topic, error))
     if verdict == "continue":
-        context.drop(node, type(error).__name__)
-        context.last_skipped[node, type(error).__name__] = _utf8(f"{location(at)}: {error}"[:500]).decode()
+        reason = type(error).__name__ + (" for the former value of a row" if is_former else "")
+        context.drop(node, reason)
+        context.last_skipped[node, reason] = _utf8(f"{location(at)}: {error}"[:500]).decode()
     return verdict != "continue"
 
 

@@ -27,6 +27,7 @@ from typing import Any, Final, NamedTuple, TypeVar
 
 from ottla._native import murmur3_128
 from ottla.streams.core.context import TaskContext
+from ottla.streams.core.error_handling import handle_former_value_error
 from ottla.streams.errors import SerializationError
 from ottla.streams.operators.batched import BufferingNode
 from ottla.streams.operators.node import Node, TableNode, View, is_pending
@@ -180,8 +181,12 @@ class SubscriptionSend(_ForeignKeyNode):
         if self.versioned and not value.is_latest:
             self.context.drop(self.name, "not the latest version")
             return
-        old = None if value.old is None else self._extractor(key, value.old)
         new = None if value.new is None else self._extractor(key, value.new)
+        old = None
+        try:
+            old = None if value.old is None else self._extractor(key, value.old)
+        except Exception as error:
+            handle_former_value_error(self, new, error)
         digest: bytes | None = None
 
         def send(foreign_key: Any, instruction: Instruction) -> None:

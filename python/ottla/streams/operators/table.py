@@ -10,6 +10,7 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 from ottla.streams.core.context import TaskContext
+from ottla.streams.core.error_handling import handle_former_value_error
 from ottla.streams.errors import StorageError, StreamsError
 from ottla.streams.operators.node import Getter, Node, StoredTable, StoreView, TableNode, View
 from ottla.streams.options import Suppressed
@@ -142,7 +143,10 @@ class TableFilter(_Derived):
         new = self._filter(key, value.new)
         old = None
         if self.sends_old:
-            old = self._filter(key, value.old) if self.store_name is None else self._old(key, None)
+            try:
+                old = self._filter(key, value.old) if self.store_name is None else self._old(key, None)
+            except Exception as error:
+                handle_former_value_error(self, new, error)
         if new is None and old is None and self.sends_old and not self.versioned:
             return  # nothing to delete
         if self.store_name is None:
@@ -171,7 +175,10 @@ class TableMapValues(_Derived):
             if self.store_name is not None:
                 old = self._old(key, None)
             elif value.old is not None:
-                old = self._mapper(key, value.old)
+                try:
+                    old = self._mapper(key, value.old)
+                except Exception as error:
+                    handle_former_value_error(self, new, error)
         if self.store_name is None:
             self.forward(key, Change(new, old, value.is_latest), timestamp, headers)
         else:
@@ -207,7 +214,11 @@ class TableTransformValues(_Derived):
         if self.store_name is not None:
             self._update(key, new, self._old(key, None) if self.sends_old else None, timestamp, timestamp, headers)
         else:
-            old = transform(key, value.old) if self.sends_old else None
+            old = None
+            try:
+                old = transform(key, value.old) if self.sends_old else None
+            except Exception as error:
+                handle_former_value_error(self, new, error)
             self.forward(key, Change(new, old, value.is_latest), timestamp, headers)
 
 
@@ -254,9 +265,13 @@ class TableGroupBy(Node):
         if self.versioned and not value.is_latest:
             return
         new = None if value.new is None else self._selector(key, value.new)
-        old = None if value.old is None else self._selector(key, value.old)
         if new is not None and (new[0] is None or new[1] is None):
             new = None
+        old = None
+        try:
+            old = None if value.old is None else self._selector(key, value.old)
+        except Exception as error:
+            handle_former_value_error(self, new, error)
         if old is not None and (old[0] is None or old[1] is None):
             old = None
         if old is not None and new is not None and _is_same_key(old[0], new[0]):

@@ -16,6 +16,7 @@ from dataclasses import dataclass
 from typing import Any, Literal, TypeAlias
 
 from ottla.streams.core.context import TaskContext
+from ottla.streams.core.error_handling import handle_former_value_error
 from ottla.streams.errors import StreamsError
 from ottla.streams.operators.batched import BufferingNode
 from ottla.streams.operators.node import Getter, StoredTable, StoreView, TableNode, View, is_pending
@@ -136,7 +137,11 @@ class TableJoin(TableNode):
         """Forward one result for a change of the first side, which this is, and one of the second."""
         this, other = changes
         new = self._result(this.new, other.new)
-        old = self._result(this.old, other.old) if self.sends_old else None
+        old = None
+        try:
+            old = self._result(this.old, other.old) if self.sends_old else None
+        except Exception as error:
+            handle_former_value_error(self, new, error)
         if new is not None or old is not None or not self.sends_old:
             self.forward(key, Change(new, old, this.is_latest and other.is_latest), timestamp, headers)
 
@@ -166,7 +171,10 @@ class TableJoin(TableNode):
         old = None
         if self.sends_old and (value.old is not None or without):
             again = None if found is None else self._getter.get(key)  # the joiner may have changed `other`
-            old = join(value.old, None if again is None else again.value)
+            try:
+                old = join(value.old, None if again is None else again.value)
+            except Exception as error:
+                handle_former_value_error(self, new, error)
         self.forward(key, Change(new, old, value.is_latest), timestamp, headers)
 
 
