@@ -13,7 +13,12 @@ from ottla._native import JsonEncoder
 
 strict_loads: Final = msgspec.json.Decoder().decode
 """Has the results of `loads` without its Python frame, but rejects some input that `loads` accepts."""
+_MODEL_ATTRIBUTES: Final = ("__dataclass_fields__", "__pydantic_fields_set__", "__struct_fields__")
 _STRING_OR_CONSTANT: Final = re.compile(r'("(?:[^"\\]|\\.)*+")|Infinity|NaN')
+
+
+class MissingSerde(TypeError):
+    """An instance of a dataclass, a pydantic model or a msgspec struct was to be written as plain JSON."""
 
 
 def loads(data: bytes) -> Any:
@@ -33,7 +38,10 @@ def encoder(*, allow_nan: bool, nan: str = "NaN", remedy: str = "") -> Callable[
     """
 
     def reject(value: Any) -> Any:
-        raise TypeError(f"Object of type {type(value).__name__} is not JSON serializable{remedy}")
+        is_model = any(hasattr(value, name) for name in _MODEL_ATTRIBUTES)
+        raise (MissingSerde if is_model else TypeError)(
+            f"Object of type {type(value).__name__} is not JSON serializable{remedy}"
+        )
 
     general = json.JSONEncoder(separators=(",", ":"), ensure_ascii=False, allow_nan=allow_nan, default=reject)
     module: Any = json.encoder

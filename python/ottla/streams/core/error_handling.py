@@ -6,6 +6,7 @@ import traceback
 from collections.abc import Iterator
 from typing import Final
 
+from ottla._common.fast_json import MissingSerde
 from ottla._schemas.pending import RegistryUnavailable
 from ottla.streams.config import ErrorHandler, FailedRecord, log_and_fail
 from ottla.streams.core.collector import ChangelogTooLarge, OutputRecord
@@ -41,7 +42,11 @@ def handle_former_value_error(node: Node, new: object, error: Exception) -> None
     `new`, the update could only remove an earlier result, which is unknown. It then fails like any other record.
     """
     context = node.context
-    if new is None or context.config.processing_handler is log_and_fail or "former-value" in context.config._kafka_exact:
+    if (
+        new is None
+        or context.config.processing_handler is log_and_fail
+        or "former-value" in context.config._kafka_exact
+    ):
         raise error
     if should_fail(context, context.config.processing_handler, node.name, error, is_former=True):
         raise HandledError(node.name, error)
@@ -52,6 +57,8 @@ def should_fail(
 ) -> bool:
     """Call the handler for the current record, and write a dead letter if a topic is configured."""
     if isinstance(error, StorageError | RegistryUnavailable | KeyIdentityError):  # the record is not at fault
+        return True
+    if isinstance(error, MissingSerde) or isinstance(error.__cause__, MissingSerde):  # every record would be skipped
         return True
     if any(method == "_flushed" for method, _ in nodes_in_traceback(error)):  # the rest of the flush would be lost
         return True
