@@ -459,6 +459,7 @@ DIFFERENCES = {
     "store-headers": "`dsl.store.format=HEADERS`",
     "valid-to": "`VersionedRecord.valid_to`",
     "versioned-delete": "A delete with the timestamp of a key's only version",
+    "versioned-changelog": "The changelog of a versioned store",
     "unnamed-materialized": "`filter` and `map_values` of a versioned table, with an unnamed `Materialized`",
     "dead-letters": "Dead letters",
     "default-serdes": "Serdes that were not given",

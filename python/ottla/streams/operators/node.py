@@ -306,7 +306,9 @@ class StoredTable(TableNode):
         """Store a result, and forward it unless the cache will."""
         kept = headers if self._keeps_headers else ()
         valid_to = self.store.update(key, new, new_timestamp, kept, timestamp, headers)
-        if valid_to is not None and not self._cached:
+        if valid_to is None:
+            self.context.drop(self.name, "older than the history retention")
+        elif not self._cached:
             self.forward(
                 key, new_tuple(Change, (new, old if self.sends_old else None, valid_to == -1)), new_timestamp, headers
             )

@@ -407,7 +407,7 @@ class DiskVersions:
         self._prune: dict[bytes, int] = {}
         """For each key with pending writes, the start of the history at its last write."""
 
-    def _newest(self, key: bytes) -> _Version:
+    def newest(self, key: bytes) -> _Version:
         if (version := self._latest.get(key)) is None:
             version = self._latest[key] = self._before(key, _MAX) or _NO_VERSION
             self._database.reserve(_BUFFERED_BYTES + len(key) + len(version[1] or b""))
@@ -428,11 +428,11 @@ class DiskVersions:
         return self._execute(self._around + condition, (key, timestamp), one=one)
 
     def get(self, key: bytes) -> tuple[int, bytes] | None:
-        time, value = self._newest(key)
+        time, value = self.newest(key)
         return None if value is None else (time, value)
 
     def get_as_of(self, key: bytes, timestamp: int) -> tuple[int, bytes, int | None] | None:
-        time, value = self._newest(key)
+        time, value = self.newest(key)
         if time <= timestamp:
             return None if value is None else (time, value, None)
         if timestamp < self.clock - self._retention_ms:
@@ -444,7 +444,7 @@ class DiskVersions:
         if timestamp < self.clock - self._retention_ms:
             return None
         self.clock = max(self.clock, timestamp)
-        valid_to = None if self._newest(key)[0] <= timestamp else self._after(key, timestamp)
+        valid_to = None if self.newest(key)[0] <= timestamp else self._after(key, timestamp)
         if valid_to is None:
             self._latest[key] = (timestamp, value)
         self._pending[key, timestamp], self._prune[key] = value, self.clock - self._retention_ms

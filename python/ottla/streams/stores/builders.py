@@ -291,6 +291,7 @@ def versioned_key_value_store(
             setup.key_serde(key_serde),
             setup.value_serde(value_serde),
             hides_valid_to="valid-to" in setup.config._kafka_exact,
+            logs_as_written="versioned-changelog" in setup.config._kafka_exact,
             context=setup.context,
             log=setup.log,
         )

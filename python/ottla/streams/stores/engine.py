@@ -81,6 +81,9 @@ class VersionedEngine(Protocol):
     def get(self, key: bytes) -> tuple[int, bytes] | None:
         """The latest version: (timestamp, value)."""
 
+    def newest(self, key: bytes) -> tuple[int, bytes | None]:
+        """Like `get` for a key that has versions, but the result may be a delete."""
+
     def get_as_of(self, key: bytes, timestamp: int) -> tuple[int, bytes, int | None] | None:
         """The version that was valid at that time: (timestamp, value, timestamp of the next version)."""
 

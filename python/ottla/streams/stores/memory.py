@@ -269,6 +269,10 @@ class MemoryVersions:
         latest = values[-1] if values else None
         return None if latest is None else (times[-1], latest)
 
+    def newest(self, key: bytes) -> tuple[int, bytes | None]:
+        times, values = self._versions[key]
+        return times[-1], values[-1]
+
     def get_as_of(self, key: bytes, timestamp: int) -> tuple[int, bytes, int | None] | None:
         times, values = self._versions.get(key, ([], []))
         found = bisect_right(times, timestamp) - 1

@@ -460,7 +460,17 @@ class VersionedKeyValueStore(Generic[K, V]):
     Timestamps are in milliseconds since the Unix epoch. If the store is on disk, any method may raise `StorageError`.
     """
 
-    __slots__ = ("_context", "_engine", "_hides_valid_to", "_log", "check_size", "key_serde", "name", "value_serde")
+    __slots__ = (
+        "_context",
+        "_engine",
+        "_hides_valid_to",
+        "_log",
+        "_logs_as_written",
+        "check_size",
+        "key_serde",
+        "name",
+        "value_serde",
+    )
 
     versioned: Final = True
     keeps_headers: Final = False
@@ -473,6 +483,7 @@ class VersionedKeyValueStore(Generic[K, V]):
         value_serde: Serde[V],
         *,
         hides_valid_to: bool = False,
+        logs_as_written: bool = False,
         context: StoreContext,
         log: ChangeLog | None = None,
     ) -> None:
@@ -481,6 +492,7 @@ class VersionedKeyValueStore(Generic[K, V]):
         self.key_serde = key_serde
         self.value_serde = value_serde
         self._hides_valid_to = hides_valid_to
+        self._logs_as_written = logs_as_written
         self.check_size: CheckSize | None = None
         """For internal use."""
         self._context = context
@@ -513,8 +525,11 @@ class VersionedKeyValueStore(Generic[K, V]):
         if self.check_size is not None:
             self.check_size(data, new)
         valid_to = self._engine.put(data, new, timestamp)
-        if self._log is not None:
+        if self._log is not None and (valid_to is not None or self._logs_as_written):
             self._log.append(data, new, timestamp, NO_HEADERS)
+            if valid_to != LATEST and not self._logs_as_written:  # compaction keeps only the last record of a key
+                latest_ms, latest = self._engine.newest(data)
+                self._log.append(data, latest, latest_ms, NO_HEADERS)
         return valid_to
 
     def update(
