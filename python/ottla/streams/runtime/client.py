@@ -290,6 +290,21 @@ class ThreadClient:
             else {}
         )
 
+    async def state_without_offsets(self, changelogs: Collection[TopicPartition]) -> str | None:
+        """If the group has no offsets at all, a changelog with committed records, if any. Raises KafkaError."""
+        group = self._settings.application_id
+        if not changelogs or await self._offsets.committed(group, None, require_stable=False):
+            return None
+        ends = {p: found for p, found in (await self.bounds(changelogs)).items() if found.end}
+        written = next((p.topic for p, found in ends.items() if found.first), None)
+        if ends and written is None:
+            async with self._consumer("restore-consumer") as consumer:  # the records may all be aborted
+                await consumer.assign(ends)
+                while written is None and any((consumer.position(p) or 0) < found.end for p, found in ends.items()):
+                    written = next((record.topic for record in await consumer.poll(100, max_records=1)), None)
+        # Another instance may have made the application's first commit since.
+        return None if written is None or await self._offsets.committed(group, None) else written
+
     async def commit(
         self, offsets: Mapping[TopicPartition, OffsetAndMetadata], identity: tuple[int, str, str | None]
     ) -> None:

@@ -116,7 +116,24 @@ class Environment:
         with self._preparing:
             if not self._is_prepared:
                 self.refresh(call, client)
+                self._check_offsets(call, client)
                 self._is_prepared = True
+
+    def _check_offsets(self, call: Callable[..., Any], client: ThreadClient) -> None:
+        """Raise StreamsError if the state has outlived the offsets. No task of any instance may commit before this."""
+        own = [p for task in self.layout.inputs for p in self.changelogs(task) if p.topic in self.layout.internal]
+        if (topic := call(client.state_without_offsets, own)) is None:
+            return
+        name = self.settings.application_id
+        text = (
+            f"application {name} has state in {topic}, but no committed offsets, so it would repeat or skip input. "
+            "Brokers delete them with the input topic, or once the application has been stopped for "
+            f"offsets.retention.minutes. `ottla groups reset-offsets {name}` sets where to continue with this state, "
+            f"and `ottla streams reset {name}` rebuilds the state from the input."
+        )
+        if self.settings.exactly_once:
+            raise StreamsError(text)
+        logger.warning("%s", text)  # without transactions, a crash before the first commit looks the same
 
     def refresh(self, call: Callable[..., Any], client: ThreadClient) -> None:
         """Recompute the tasks, since topics or partitions may have been added."""
