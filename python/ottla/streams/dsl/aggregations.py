@@ -299,6 +299,11 @@ def aggregate_table(
     """Add a repartition topic for the table's changes, and the aggregation step after it."""
     flow, plan = group.flow, group.flow.plan
     store = choose_store(plan, materialized, "KTABLE-AGGREGATE-", flow.key_serde, value_serde)
+    if store.options.ttl_ms is not None:
+        raise ValueError(
+            f"store {store.name}: an aggregate of a table cannot expire while its rows remain, because they are "
+            "subtracted from it later. Set ttl_ms on the table that is grouped"
+        )
     sink = plan.new_name("KSTREAM-SINK-", name, "-sink")
     source = plan.new_name("KSTREAM-SOURCE-", name, "-source")
     operator = TableAggregate(store.name, initializer, adder, subtractor)

@@ -1261,6 +1261,7 @@ class KGroupedTable(Generic[K, V]):
 
         Raises:
             TopologyError: `name` is not legal in a topic name.
+            ValueError: `materialized` sets `ttl_ms`.
         """
         return KTable(aggregations.count_table(self._group, materialized, name))
 
@@ -1285,6 +1286,7 @@ class KGroupedTable(Generic[K, V]):
 
         Raises:
             TopologyError: `name` is not legal in a topic name.
+            ValueError: `materialized` sets `ttl_ms`.
         """
         return KTable(aggregations.reduce_table(self._group, adder, subtractor, materialized, name))
 
@@ -1311,5 +1313,6 @@ class KGroupedTable(Generic[K, V]):
 
         Raises:
             TopologyError: `name` is not legal in a topic name.
+            ValueError: `materialized` sets `ttl_ms`.
         """
         return KTable(aggregations.aggregate_table(self._group, initializer, adder, subtractor, materialized, name))
