@@ -15,6 +15,7 @@ strict_loads: Final = msgspec.json.Decoder().decode
 """Has the results of `loads` without its Python frame, but rejects some input that `loads` accepts."""
 _MODEL_ATTRIBUTES: Final = ("__dataclass_fields__", "__pydantic_fields_set__", "__struct_fields__")
 _STRING_OR_CONSTANT: Final = re.compile(r'("(?:[^"\\]|\\.)*+")|Infinity|NaN')
+_CONVERTED_KEY: Final = re.compile(r'"(?:-?\d[\d.e+-]*+|true|false|null)":')
 
 
 class MissingSerde(TypeError):
@@ -29,12 +30,28 @@ def loads(data: bytes) -> Any:
         return json.loads(data)
 
 
+def _check_keys(value: Any) -> None:
+    """Raise ValueError if two keys of a dict have the same name in JSON, so that a reader would lose one."""
+    pending = [value]
+    while pending:
+        if isinstance(item := pending.pop(), dict):
+            for key in item:
+                if not isinstance(key, str) and (name := json.dumps(key)) in item:
+                    raise ValueError(
+                        f"a dict has the keys {key!r} and {name!r}. The keys of a JSON object are strings, also after "
+                        "it was stored and read again, so use only string keys"
+                    )
+            pending += item.values()
+        elif isinstance(item, list | tuple):
+            pending += item
+
+
 def encoder(*, allow_nan: bool, nan: str = "NaN", remedy: str = "") -> Callable[[Any], bytes]:
     """Create a function that writes compact UTF-8 JSON. `remedy` ends its `TypeError` for an object that JSON lacks.
 
     The extension writes plain values. The rest goes to one instance of the C encoder that `JSONEncoder.encode` creates
     for every call. Unlike `json.dumps`, it writes what `loads` has read from valid JSON as valid JSON: with
-    `allow_nan`, an infinity is 1e999. `nan` is the text for NaN.
+    `allow_nan`, an infinity is 1e999. `nan` is the text for NaN. A dict with keys such as 1 and "1" is a `ValueError`.
     """
 
     def reject(value: Any) -> Any:
@@ -54,6 +71,8 @@ def encoder(*, allow_nan: bool, nan: str = "NaN", remedy: str = "") -> Callable[
             text = "".join(chunks(value, 0))
         except RecursionError:
             text = general.encode(value)  # only the general encoder detects circular references
+        if _CONVERTED_KEY.search(text):
+            _check_keys(value)
         if allow_nan and ("Infinity" in text or "NaN" in text):
             text = _STRING_OR_CONSTANT.sub(lambda found: found[1] or (nan if found[0] == "NaN" else "1e999"), text)
         return text.encode(errors="backslashreplace")  # for a lone surrogate, that is JSON's escape
