@@ -9,10 +9,11 @@ from typing import Any, Final, NamedTuple, TypeAlias
 from ottla._common import fast_json
 from ottla._native import RecordSlice, SourceRecords, SourceRun, source_records
 from ottla._schemas.framing import ID_HEADERS, framed, takes_ids
+from ottla._schemas.pending import RegistryUnavailable
 from ottla.streams.config import StreamsConfig
 from ottla.streams.core.context import TaskContext
 from ottla.streams.core.heap import Heap
-from ottla.streams.errors import StreamsError
+from ottla.streams.errors import KeyIdentityError, StreamsError
 from ottla.streams.node_specs import SourceSpec
 from ottla.streams.operators.node import Columns, Node, convert_all
 from ottla.streams.records import NO_TIMESTAMP, InputRecord, Record, SourceRecord
@@ -277,6 +278,30 @@ class RecordQueue:
                 self._head = (key, value, timestamp, source)
         if self._head is None and skipped is not None:
             self._head = (None, None, NO_TIMESTAMP, skipped)
+
+    def as_stored(
+        self, records: Sequence[SourceRecord], write_key: Callable[[Any], bytes], *, skips_unreadable: bool
+    ) -> Iterator[SourceRecord]:
+        """Convert records that a table has processed to those that its changelog would have. Raises StreamsError."""
+        self.time = max(self.time, 0)  # an extractor may need one, and a restore may start at any record
+        framed_records: Any = _with_schema_ids(records, self._id_headers) if self._id_headers else records
+        for raw in (each for each in framed_records if each.key is not None):
+            try:
+                key, value = self._key(raw.key), None if raw.value is None else self._value(raw.value)
+                data = None if key is None else write_key(key)
+            except (RegistryUnavailable, KeyIdentityError) as error:
+                raise StreamsError(f"cannot restore from {self._topic}: {error}", node=self.node.name) from error
+            except Exception:
+                if not skips_unreadable:  # the serde has changed, and fails when the row is used
+                    yield raw
+                continue
+            timestamp = raw.timestamp
+            if self._extractor is not None:
+                timestamp = self._extract(Record(key, value, timestamp, raw.headers))
+            if timestamp >= 0:
+                self.time = max(self.time, timestamp)
+                content = InputRecord(raw.offset, timestamp, data, raw.value, raw.headers)
+                yield SourceRecord(raw.topic, raw.partition, content)
 
     def _extract(self, record: Record[Any, Any]) -> int:
         assert self._extractor is not None

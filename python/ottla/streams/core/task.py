@@ -6,11 +6,12 @@ records accumulate in `collector`. A task performs no I/O and reads no clock.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from typing import Any, Final
 
-from ottla.streams.config import StreamsConfig
+from ottla.streams.config import StreamsConfig, log_and_fail
 from ottla.streams.core.collector import RecordCollector
 from ottla.streams.core.context import Background, TaskContext
 from ottla.streams.core.error_handling import (
@@ -32,7 +33,7 @@ from ottla.streams.key_partitions import PlacedKeys, WritersPlacement
 from ottla.streams.node_specs import ProcessorSpec, SourceSpec
 from ottla.streams.operators.aggregate import StreamAggregate, StreamReduce, TableAggregate
 from ottla.streams.operators.batched import BufferingNode, MapBatches
-from ottla.streams.operators.node import Node
+from ottla.streams.operators.node import Node, TableNode
 from ottla.streams.operators.table import Suppress
 from ottla.streams.operators.table_join import JoinMerge
 from ottla.streams.records import NO_HEADERS, NO_TIMESTAMP, InputRecord, SourceRecord
@@ -142,6 +143,14 @@ class Task:
         key_serde = spec.key_serde or self.context.config.default_key_serde
         stores = [store for (node, _), store in self.context.stores.items() if node in readers]
         return [store for store in stores if hasattr(store, "prefetch") and store.key_serde == key_serde]
+
+    def restore(self, topic: str, records: Sequence[SourceRecord]) -> None:
+        """Apply the records of a changelog, which may be an input. Call this before `open`. Raises StreamsError."""
+        if (queue := self.inputs.queues.get(topic)) is not None:
+            write_key = self.state.stores[self.state.changelogs[topic]].key_serde.serialize
+            skips = self.context.config.deserialization_handler is not log_and_fail
+            records = list(queue.as_stored(records, write_key, skips_unreadable=skips))
+        self.state.restore(topic, records)
 
     def open(self) -> None:
         """Initialize the nodes and the user's processors. Raises StreamsError."""
@@ -353,6 +362,12 @@ class Task:
         for node in self._nodes.values():
             times |= {f"{node.name}/{name}": time for name, time in node.times().items() if time != NO_TIMESTAMP}
         return times | {name: each.schema_id for name, each in self._placements.items() if each.schema_id is not None}
+
+    def stored_times(self) -> dict[str, int]:
+        """Replaces `times` that were lost. A cogroup's store does not show how far its slower streams were."""
+        writers = Counter(node.store_name for node in self._nodes.values() if isinstance(node, TableNode))
+        nodes = [node for node in self._nodes.values() if isinstance(node, TableNode) and writers[node.store_name] == 1]
+        return {f"{node.name}/{name}": time for node in nodes for name, time in node.stored_times().items()}
 
     def restore_times(self, times: Mapping[str, int]) -> None:
         """Continue from the `times` of the task's previous owner. Call this after `open`."""

@@ -94,6 +94,10 @@ class Node:
         """The node's clocks by name, if it has any. They are committed with the input offsets."""
         return {"time": self.stream_time} if hasattr(self, "stream_time") else {}
 
+    def stored_times(self) -> dict[str, int]:
+        """The node's `times`, as far as its store shows them. This may read the whole store."""
+        return {}
+
     def restore_times(self, times: Mapping[str, int]) -> None:
         """Continue from the `times` of the task's previous owner."""
         if hasattr(self, "stream_time"):

@@ -10,7 +10,7 @@ from ottla.streams.operators.node import Run, SessionView, TableNode, View
 from ottla.streams.operators.windowed import EmitClock
 from ottla.streams.records import NO_TIMESTAMP, Change, Headers
 from ottla.streams.stores.changes import Changes
-from ottla.streams.windows import SessionWindows, Window, Windowed
+from ottla.streams.windows import MAX_TIME, SessionWindows, Window, Windowed
 
 
 class SessionAggregate(TableNode):
@@ -89,6 +89,10 @@ class SessionAggregate(TableNode):
 
     def times(self) -> dict[str, int]:
         return super().times() | {"closed": self._clock.closed_until}
+
+    def stored_times(self) -> dict[str, int]:
+        time = max((session.window.end for session, _ in self.store.find_ended(0, MAX_TIME)), default=NO_TIMESTAMP)
+        return {"time": time, "closed": time - self._close_ms if self._on_close else NO_TIMESTAMP}
 
     def restore_times(self, times: Mapping[str, int]) -> None:
         super().restore_times(times)

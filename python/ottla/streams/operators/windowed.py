@@ -54,10 +54,12 @@ class _WindowAggregate(TableNode):
         "_keeps_headers",
         "_on_close",
         "_reads_old",
+        "grace_ms",
         "store",
         "stream_time",
     )
 
+    grace_ms: int
     store: Any
 
     def __init__(
@@ -101,6 +103,10 @@ class _WindowAggregate(TableNode):
 
     def times(self) -> dict[str, int]:
         return super().times() | {"closed": self._clock.closed_until}
+
+    def stored_times(self) -> dict[str, int]:
+        time = max((found.timestamp for _, found in self.store.fetch_all()), default=NO_TIMESTAMP)
+        return {"time": time, "closed": time - self.grace_ms if self._on_close else NO_TIMESTAMP}
 
     def restore_times(self, times: Mapping[str, int]) -> None:
         super().restore_times(times)
@@ -160,7 +166,7 @@ class _WindowAggregate(TableNode):
 class WindowAggregate(_WindowAggregate):
     """Hopping, tumbling and unlimited windows."""
 
-    __slots__ = ("_in_cache", "_windows", "grace_ms", "size_ms")
+    __slots__ = ("_in_cache", "_windows", "size_ms")
 
     def __init__(self, windows: TimeWindows | UnlimitedWindows, *arguments: Any, **options: Any) -> None:
         super().__init__(*arguments, **options)
@@ -225,18 +231,18 @@ class SlidingAggregate(_WindowAggregate):
     after it.
     """
 
-    __slots__ = ("_difference", "_grace")
+    __slots__ = ("_difference",)
 
     def __init__(self, windows: SlidingWindows, *arguments: Any, **options: Any) -> None:
         super().__init__(*arguments, **options)
         self._difference = windows.time_difference_ms
-        self._grace = windows.grace_ms
+        self.grace_ms = windows.grace_ms
 
     def process(self, key: Any, value: Any, timestamp: int, headers: Headers) -> None:
         if key is None or value is None:
             self.context.drop(self.name, "null key or value")
             return
-        close_time, difference = max(self.stream_time, timestamp) - self._grace, self._difference
+        close_time, difference = max(self.stream_time, timestamp) - self.grace_ms, self._difference
         if timestamp + difference < close_time:
             self.context.drop(self.name, "expired window")
             return
@@ -322,7 +328,7 @@ class SlidingAggregate(_WindowAggregate):
         yield 0, combined
 
     def _emit_closed(self, headers: Headers) -> None:
-        clock, close_time = self._clock, self.stream_time - self._grace
+        clock, close_time = self._clock, self.stream_time - self.grace_ms
         if clock.is_due(close_time, self.context.monotonic_ms) and (last := close_time - self._difference - 1) >= 0:
             first = 0 if clock.closed_until == NO_TIMESTAMP else max(0, clock.closed_until - self._difference)
             self._emit(first, last, close_time, headers)

@@ -204,7 +204,7 @@ class StreamTask:
             elif self.is_standby and partition in polled.missing:
                 self.ends[partition] = position + polled.missing[partition]
             for records in map(source_records, slices):
-                self.task.state.restore(partition.topic, records)
+                self.task.restore(partition.topic, records)
                 self._restored_records += len(records)
             self.positions[partition] = position
         self._is_unsaved = was_unsaved
@@ -238,7 +238,8 @@ class StreamTask:
                     partition,
                 )
         self.task.open()
-        self.task.restore_times(self._times)
+        is_lost = self.committed and not self._times  # a tool that moves offsets drops their metadata
+        self.task.restore_times(self.task.stored_times() if is_lost else self._times)
         self.is_running = True
 
     def query(self, store: str, query: Query) -> list[Row]:
