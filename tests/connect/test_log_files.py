@@ -501,3 +501,15 @@ def test_a_deleted_file_does_not_claim_a_file_that_is_being_compressed(tmp_path:
         log.rename(tmp_path / "a.log.1")
         (tmp_path / "a.log.1.gz").write_bytes(gzip.compress(b"#\n1\n"))
         assert rest(source) == []
+
+
+def test_a_copy_that_is_renamed_after_an_interrupted_scan(tmp_path: Path) -> None:
+    (tmp_path / "a.log").write_text("a\n")
+    (tmp_path / "b.log").write_text("b\n")
+    with follow(tmp_path / "*.log") as source:
+        assert rest(source) == ["a", "b"]
+        shutil.copy(tmp_path / "a.log", tmp_path / "a.log.1")
+        (tmp_path / "b.log").write_text("")  # the scan that finds a truncation is repeated
+        assert source.poll() == []
+        (tmp_path / "a.log.1").rename(tmp_path / "a.log.2")
+        assert rest(source) == []

@@ -154,7 +154,7 @@ class Tracker:
                 file.has_grown |= is_modified
                 self._changed.add(file)
             self._needs_matching |= is_listed != file.is_listed or (is_modified and file.is_undecided)
-            file.is_undecided &= found.path == file.listed.path
+            file.is_undecided &= file.is_new or found.path == file.listed.path
             file.listed, file.is_listed = found, is_listed
         incomplete = {}
         for file_id in listed.keys() - self._files.keys():
