@@ -513,3 +513,19 @@ def test_a_copy_that_is_renamed_after_an_interrupted_scan(tmp_path: Path) -> Non
         assert source.poll() == []
         (tmp_path / "a.log.1").rename(tmp_path / "a.log.2")
         assert rest(source) == []
+
+
+@pytest.mark.parametrize("name", ["a.log.2", "a.log.2.gz"])
+def test_a_copy_that_is_first_seen_empty_and_then_rotated(tmp_path: Path, name: str) -> None:
+    (log := tmp_path / "a.log").write_text("1\n")
+    with follow(log, on_data_loss="fail") as source:
+        (copy := tmp_path / "a.log.1").touch()
+        assert rest(source) == ["1"]
+        copy.write_text("1\n2\n")
+        log.write_text("")
+        if name.endswith(".gz"):
+            (tmp_path / name).write_bytes(gzip.compress(copy.read_bytes()))
+            copy.unlink()
+        else:
+            copy.rename(tmp_path / name)
+        assert rest(source) == ["2"]

@@ -143,7 +143,9 @@ class Tracker:
                 found = found if self._is_allowed(file.id, found) else None
             # Only an open descriptor keeps an inode from being reused.
             is_held, is_listed = file in self._opened and not file.is_compressed, found is not None
-            if found is None and is_held and not file.is_new:
+            # Another file's position may yet belong to this one, as it does to a copy that was first seen empty.
+            is_unclaimed = file.is_new or (file.is_undecided and bool(origins(file.listed.path)))
+            if found is None and is_held and not file.is_new and (not is_unclaimed or file.status().st_nlink):
                 found = file.listed._replace(size=(status := file.status()).st_size, modified_ns=status.st_mtime_ns)
             is_modified = not found or (found.size, found.modified_ns) != (file.listed.size, file.listed.modified_ns)
             if not found or (not is_held and (is_modified or found.path != file.listed.path)):
@@ -154,7 +156,7 @@ class Tracker:
                 file.has_grown |= is_modified
                 self._changed.add(file)
             self._needs_matching |= is_listed != file.is_listed or (is_modified and file.is_undecided)
-            file.is_undecided &= file.is_new or found.path == file.listed.path
+            file.is_undecided &= is_unclaimed or found.path == file.listed.path
             file.listed, file.is_listed = found, is_listed
         incomplete = {}
         for file_id in listed.keys() - self._files.keys():
