@@ -71,7 +71,7 @@ def test_replay_reaches_a_sink_that_holds_records_back(servers: str, tmp_path: P
         put(worker, "files", format="csv", flush_size=2, **sink)  # CSV rejects values without fields
         worker.rest.until("/connectors/files/offsets", lambda found: found["offsets"] != [])
         put(worker, "files", format="txt", **sink)
-        command = [*OTTLA, "connect", "replay", "files", "--url", worker.rest.address, "-b", servers]
+        command = [*OTTLA, "connect", "replay", "files", "--url", worker.rest.address]
         assert [subprocess.check_output(command)[:6] for _ in range(2)] == [b"2 sent", b"0 sent"]
     assert [file.read_text() for file in tmp_path.glob("*.txt")] == ["1\n2\n"]
 

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Annotated, Any
 
 import typer
 
 from ottla._common.extras import needs_extra
+from ottla._common.terminal import printable
 from ottla.cli import connect_doctor, connect_verify
 from ottla.cli.http_options import Insecure, read_settings
 from ottla.cli.options import BOOTSTRAP_DEFAULT, AsJson, BootstrapOverFile, with_servers
@@ -17,6 +19,8 @@ from ottla.cli.output import print_done, print_json
 
 REACH_TIMEOUT_MS = 30_000
 """A supervisor may start the worker before the broker."""
+REPLAY_TIMEOUT_S = 3600
+"""For a worker that hangs during a replay. Otherwise its own `ottla.replay.timeout.ms` ends the request."""
 
 app = typer.Typer(add_completion=False, no_args_is_help=True, help="Run and manage Kafka Connect connectors.")
 app.add_typer(connect_doctor.app, name="doctor")
@@ -155,25 +159,37 @@ CommandConfig = Annotated[
 ]
 
 
+def _are_files(words: list[str]) -> bool:
+    """Return whether the words name files. A sink's directory often has the name of its connector."""
+    return all(path.exists() and not path.is_dir() for path in map(Path, words))
+
+
+def _path_of(words: list[str]) -> str:
+    """Return the REST path of the connector that the words name, or raise `typer.BadParameter`."""
+    from urllib.parse import quote
+
+    if len(words) > 1:
+        missing = ", ".join(word for word in words if not _are_files([word]))
+        raise typer.BadParameter(f"there is no file {missing}: give files, or the name of one connector")
+    return f"/connectors/{quote(words[0], safe='')}"
+
+
 def _chosen(
     words: list[str], wanted: str | None, url: str, login: Path | None
 ) -> tuple[dict[str, str], dict[str, str]]:
     """Return a connector's configuration, from files or from a worker, and the worker's settings."""
-    paths = [Path(word) for word in words]
-    if all(path.exists() for path in paths):
-        found = _read(paths)
+    if _are_files(words):
+        found = _read(list(map(Path, words)))
         names = list(found.connectors)
         if wanted is None and len(names) != 1:
             raise typer.BadParameter(f"the files have the connectors {', '.join(names)}: name one with --connector")
         if wanted is not None and wanted not in names:
             raise typer.BadParameter(f"there is no connector {wanted!r}: there are {', '.join(names)}")
         return found.connectors[wanted or names[0]], found.worker
-    from urllib.parse import quote
-
     from ottla.connect.access import Access, set_default
 
     get = _getter(url, login, context=f"{words[0]} is not a file, and ")
-    path = f"/connectors/{quote(words[0], safe='')}"
+    path = _path_of(words)
     config = get(f"{path}/config")
     set_default(Access(**get(f"{path}/access")))  # apply the same permissions as the worker
     if get(f"{path}/config") != config:
@@ -185,8 +201,10 @@ def _chosen(
     return config, converters
 
 
-def _getter(url: str, login: Path | None, context: str = "") -> Callable[[str], Any]:
-    """Return a function that GETs JSON from a worker. `context` begins the message of its `typer.BadParameter`."""
+def _getter(
+    url: str, login: Path | None, context: str = "", *, method: str = "GET", timeout_s: float = 30
+) -> Callable[[str], Any]:
+    """Return a function that gets JSON from a worker. `context` begins the message of its `typer.BadParameter`."""
     from ottla._http.credentials import Credentials
 
     try:
@@ -197,14 +215,16 @@ def _getter(url: str, login: Path | None, context: str = "") -> Callable[[str], 
 
     def get(path: str) -> Any:
         try:
-            response = credentials.request("GET", url.rstrip("/") + path, timeout_s=30)
+            response = credentials.request(method, url.rstrip("/") + path, timeout_s=timeout_s)
         except OSError as error:
             hint = "; set ssl.ca.location in --command-config" if "CERTIFICATE_VERIFY" in str(error) else ""
             raise typer.BadParameter(f"{context}no worker responds at {shown}: {error}{hint}") from error
         if not response.is_success:
             hint = ": set basic.auth.user.info or bearer.auth.* in --command-config" * (response.status_code == 401)
+            with suppress(ValueError, LookupError, TypeError):
+                hint = hint or f": {printable(str(response.json()['message']))}"
             status = f"{response.status_code} {response.reason_phrase}".strip()
-            raise typer.BadParameter(f"{context}{shown} responds to GET {path} with {status}{hint}")
+            raise typer.BadParameter(f"{context}{shown} responds to {method} {path} with {status}{hint}")
         return response.json()
 
     return get
@@ -279,8 +299,8 @@ def preview(
     from ottla.connect.pipeline import StageError
     from ottla.connect.runtime.preview import preview as run_preview
 
-    counts = [int(word) for word in words if word.isdecimal() and not Path(word).exists()]
-    places = [word for word in words if not word.isdecimal() or Path(word).exists()]
+    counts = [int(word) for word in words if word.isdecimal() and not _are_files([word])]
+    places = [word for word in words if not word.isdecimal() or _are_files([word])]
     if len(counts) > 1 or not places:
         raise typer.BadParameter("preview takes a number of rows and a file, or the name of a connector")
     parts, settings = _parts(*_chosen(places, connector, url, command_config), bootstrap_server)
@@ -321,7 +341,7 @@ def verify(
     """
 
     def source_of_sink() -> Any:
-        if all(Path(word).exists() for word in words):
+        if _are_files(words):
             name = source or connect_verify.source_among(_read(list(map(Path, words))).connectors)
             return _parts(*_chosen(words, name, url, command_config), bootstrap_server)[0]
         listed = _getter(url, command_config)("/connectors?expand=info")
@@ -330,6 +350,30 @@ def verify(
 
     parts, settings = _parts(*_chosen(words, connector, url, command_config), bootstrap_server)
     connect_verify.verify(parts, settings.consumer_settings({}, is_operator=True), source_of_sink, as_json=as_json)
+
+
+def _replay_here(config: dict[str, str], worker_texts: dict[str, str], bootstrap_server: str) -> tuple[int, int, int]:
+    import trio
+
+    from ottla.connect.api import ConnectError
+    from ottla.connect.runtime.replay import DeadLetter
+    from ottla.connect.runtime.replay import replay as send_again
+    from ottla.connect.tasks import resolved
+
+    parts, settings = _parts(config, worker_texts, bootstrap_server)
+
+    def report(letter: DeadLetter, error: Exception) -> None:
+        typer.echo(f"{letter.topic}-{letter.partition}@{letter.offset} failed again: {error}", err=True)
+
+    async def main() -> tuple[int, int, int]:
+        texts = resolved(config, settings.texts)
+        consumer = settings.consumer_settings(texts, is_operator=True)
+        return await send_again(parts, consumer, settings.producer_settings(texts, is_operator=True), on_failure=report)
+
+    try:
+        return trio.run(main)
+    except (ConnectError, ValueError) as error:
+        raise typer.BadParameter(str(error)) from error
 
 
 @app.command()
@@ -343,29 +387,22 @@ def replay(
 ) -> None:
     """Replay a connector's dead letter queue after the cause of the failures is fixed.
 
+    A connector that is given by name is replayed by its worker, with the worker's brokers, secrets and files.
+    One that is given as a file is replayed by this command.
+
     Example: ottla connect replay my-sink
     """
-    import sys
-
-    import trio
-
-    from ottla.connect.api import ConnectError
-    from ottla.connect.runtime.replay import DeadLetter
-    from ottla.connect.runtime.replay import replay as send_again
-
-    parts, settings = _parts(*_chosen(words, connector, url, command_config), bootstrap_server)
-
-    def report(letter: DeadLetter, error: Exception) -> None:
-        print(f"{letter.topic}-{letter.partition}@{letter.offset} failed again: {error}", file=sys.stderr)
-
-    async def main() -> tuple[int, int, int]:
-        consumer = settings.consumer_settings({}, is_operator=True)
-        return await send_again(parts, consumer, settings.producer_settings({}, is_operator=True), on_failure=report)
-
-    try:
-        arrived, failed, skipped = trio.run(main)
-    except (ConnectError, ValueError) as error:
-        raise typer.BadParameter(str(error)) from error
+    if _are_files(words):
+        arrived, failed, skipped = _replay_here(*_chosen(words, connector, url, command_config), bootstrap_server)
+    else:
+        if bootstrap_server != BOOTSTRAP_DEFAULT:
+            typer.echo("--bootstrap-server has no effect: the worker replays, with its own brokers.", err=True)
+        ask = _getter(url, command_config, context=f"{words[0]} is not a file, and ")
+        ask(f"{_path_of(words)}/status")  # fails soon if the worker hangs
+        found = _getter(url, command_config, method="POST", timeout_s=REPLAY_TIMEOUT_S)(f"{_path_of(words)}/replay")
+        arrived, failed, skipped = found["sent"], found["failed"], found.get("skipped", 0)
+        if failed:
+            typer.echo("The worker's log says why each dead letter failed again.", err=True)
     counts = {"sent": arrived, "failed": failed} | ({"skipped": skipped} if skipped else {})
     more = f", {skipped} skipped (replaced by newer records, or from another connector)" if skipped else ""
     print_done(f"{arrived} sent, {failed} failed again{more}", as_json=as_json, **counts)
