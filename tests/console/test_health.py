@@ -35,9 +35,11 @@ ORDERS = TopicPartition("orders", 0)
 START_MS = 1_000_000
 
 
-def watched(committed: Callable[[int], int], member_id: Callable[[int], str] = lambda _: "m") -> Finding:
+def watched(
+    committed: Callable[[int], int], member_id: Callable[[int], str] = lambda _: "m", name: str = "g"
+) -> Finding:
     """Return the worst finding after a minute. The partition has 1000 records, and gets 10 more per second."""
-    snapshot, group = ClusterSnapshot("host:1"), GroupState("g")
+    snapshot, group = ClusterSnapshot("host:1"), GroupState(name)
     topic = snapshot.topics["orders"] = TopicState(TopicView("orders", None, False, {}))
     for second in range(0, 61, 2):
         now_ms, end, at = START_MS + second * 1000, 1000 + second * 10, committed(second)
@@ -82,6 +84,14 @@ def watched(committed: Callable[[int], int], member_id: Callable[[int], str] = l
 def test_why_a_group_lags(committed: Callable[[int], int], severity: str, why: str) -> None:
     finding = watched(committed)
     assert (finding.severity, why in finding.why) == (severity, True), finding
+
+
+@pytest.mark.parametrize(
+    ("name", "remedy"),
+    [("connect-pg", "ottla connect status"), ("connect-pg-replay", "of the connector pg,"), ("g", "member's log")],
+)
+def test_the_lag_of_a_sink_is_referred_to_its_connector(name: str, remedy: str) -> None:
+    assert remedy in watched(lambda _: 100, name=name).remedy
 
 
 def test_rebalances_are_observed_if_the_broker_reports_none() -> None:

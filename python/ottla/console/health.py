@@ -288,6 +288,15 @@ def _of_membership(group: GroupState, description: GroupDescription, now_ms: int
         yield Finding("note", f"Group {name} has idle members: {some(idle)}", why, "Add partitions, or stop them.")
 
 
+def _connector_remedy(group_id: str) -> str | None:
+    """Return the next step for a lagging group that is named like those of Connect."""
+    if (name := group_id.removeprefix("connect-")) == group_id:
+        return None
+    if (replayed := name.removesuffix("-replay")) != name:
+        return f"If these are dead letters of the connector {replayed}, fix their cause and replay them."
+    return f"If it is the connector {name}'s, `ottla connect status` says whether its tasks are failed or stalled."
+
+
 def _of_lag(snapshot: ClusterSnapshot, group: GroupState, description: GroupDescription) -> Iterator[Finding]:
     name, total, lags = group.group_id, group.lag, group.lags
     if lost := [lag.partition for lag in lags if lag.committed is not None and lag.committed < lag.log_start_offset]:
@@ -301,9 +310,8 @@ def _of_lag(snapshot: ClusterSnapshot, group: GroupState, description: GroupDesc
         f"Group {name} is {counted(total, 'record')}{f' and {duration(group.lag_ms)}' if group.lag_ms else ''} behind"
     )
     if not description.members and group.seen_ms - group.outside_commits_ms[0] > 2 * LAG_ALARMING_MS:
-        yield Finding(
-            "bad", behind, "It has no members.", "Start its consumers, or delete the group if it is obsolete."
-        )
+        remedy = _connector_remedy(name) or "Start its consumers, or delete the group if it is obsolete."
+        yield Finding("bad", behind, "It has no members.", remedy)
     elif group.lag_ms is None:
         yield Finding("note", behind, "Their age is not known: they have no timestamps, or may not be read from here.")
     elif group.lag_ms > LAG_EXPLAINED_MS:
@@ -329,6 +337,7 @@ def _of_slow_readers(
             still = duration(group.seen_ms - max(group.committed_ms[lag.partition] for lag in stuck))
             why = f"{some(readers)} sent heartbeats but committed nothing in {places} for at least {still}."
             remedy = f"Read the member's log, and the record at offset {stuck[0].committed} of {stuck[0].partition}."
+            remedy = _connector_remedy(group.group_id) or remedy
         else:
             why, remedy = f"No member is assigned {places}.", "Subscribe to the topic again, or delete these offsets."
         yield Finding("bad", behind, why, remedy)

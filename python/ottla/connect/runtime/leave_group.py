@@ -40,6 +40,6 @@ async def leave_group(network: Network, group_id: str, member_id: str) -> None:
 
 async def remove_dead_member(settings: Mapping[str, str], group_id: str, member_id: str) -> None:
     """Remove a dead member from its group over a new connection."""
-    log.info("%s leaves the group %s, as its process died", member_id, group_id)
+    log.info("group %s: removing the member %s of an ended task, unless it has left", group_id, member_id)
     async with open_admin(settings) as admin:
         await leave_group(admin.network, group_id, member_id)

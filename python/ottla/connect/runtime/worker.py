@@ -413,8 +413,9 @@ class Worker:
             "config": texts,
             "access": asdict(self.access_of(config)),
             "worker": settings.converter_settings(),
-            "producer": producer,
+            "producer": {"client.id": f"connector-producer-{task}", **producer},
             "consumer": {
+                "client.id": f"connector-consumer-{task}",
                 "group.id": f"connect-{task.connector}",
                 "auto.offset.reset": "earliest",
                 **consumer,
@@ -448,7 +449,7 @@ class Worker:
         with trio.move_on_after(settings.config.replay_timeout_ms / 1000):
             return await run_replay(start)
         text = f"the replay was stopped after {settings.config.replay_timeout_ms} ms ({REPLAY_TIMEOUT})"
-        return {"status": 500, "error": f"{text}: repeat it to continue, or use `ottla connect replay`"}
+        return {"status": 500, "error": f"{text}: repeat it to continue, or use `ottla connect replay FILE`"}
 
     async def _handle(self, task: TaskId, message: Message) -> Message | None:
         """Handle a request or notification from a task."""

@@ -13,7 +13,7 @@ import anyio
 from starlette.requests import Request
 from starlette.responses import Response
 
-from ottla.client import AclOperation
+from ottla.client import AclOperation, ConsumerRecord
 from ottla.console.formatting import counted
 from ottla.console.messages import search
 from ottla.console.pages.messages import ranges_of
@@ -93,6 +93,11 @@ async def failures(site: Site, request: Request) -> Response:
     return site.page(request, "connector_failures.html", failed=[c for c in known if c.state == "FAILED"], error=error)
 
 
+def _is_letter_of(name: str, record: ConsumerRecord) -> bool:
+    """Return whether the connector's replay takes this dead letter. Connectors may share a dead-letter topic."""
+    return dict(record.headers).get("__connect.errors.connector.name") in (None, b"", name.encode())
+
+
 async def connector(site: Site, request: Request) -> Response:
     found = Connector(
         name_of(request), await _request(site, request, "/status"), await _request(site, request, "/config")
@@ -109,10 +114,11 @@ async def connector(site: Site, request: Request) -> Response:
             ranges = await ranges_of(site, topic)
             for p, done in (await site.admin.offsets.committed(f"connect-{found.name}-replay", list(ranges))).items():
                 ranges[p] = range(max(ranges[p].start, done.offset), ranges[p].stop)
-            waiting = sum(map(len, ranges.values()))
-            letters = (
-                await search(site.admin.network, ranges, lambda _: True, limit=LETTERS_SHOWN, backwards=True)
-            ).records
+            own = await search(
+                site.admin.network, ranges, partial(_is_letter_of, found.name), limit=LETTERS_SHOWN, backwards=True
+            )
+            letters = own.records
+            waiting = len(letters) + sum(map(len, own.left.values()))
     return site.page(
         request,
         "connector.html",

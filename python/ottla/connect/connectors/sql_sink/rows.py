@@ -190,11 +190,16 @@ def _key(config: JdbcConfig, record: SinkRecord, values: dict[str, Cell]) -> dic
     if config.pk_mode == "kafka":
         place = record.original_topic, record.original_partition, record.offset
         return _cells(dict(zip(config.pk_fields or _COORDINATES, place, strict=True)), None)
+    if config.pk_mode == "record_key" and record.key is None:
+        raise DataError(
+            "the record has no key, which pk.mode=record_key needs. Set pk.mode=record_value and pk.fields to use "
+            "fields of the value, or insert.mode=insert and pk.mode=none to append each record"
+        )
     if config.pk_mode == "record_key" and isinstance(record.key, dict):
         values = _cells(record.key, record.key_schema)
     elif config.pk_mode == "record_key":
         name = config.pk_fields[0] if config.pk_fields else "id"
-        if record.key is not None and name in values and str(values[name].value) != str(record.key):
+        if name in values and str(values[name].value) != str(record.key):
             raise DataError(
                 f"the record's key would overwrite its field {name!r}. Set pk.mode=record_value and pk.fields={name} "
                 "to use that field as the primary key, or name another column for the record's key in pk.fields"
