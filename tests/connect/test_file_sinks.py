@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import csv
 import json
+import os
 from collections.abc import Callable
 from contextlib import suppress
 from datetime import UTC, date, datetime
@@ -285,3 +286,9 @@ def test_max_bytes_finishes_files_early_and_loses_no_record(tmp_path: Path) -> N
     records = [record.derive(consumed=SimpleNamespace(value=bytes(10))) for record in records_of(values)]
     files, rejected = written(tmp_path, records, format="avro", max_bytes=30)
     assert (rows_of(files), len(files), rejected) == (values, 3, [])
+
+
+def test_a_fifo_in_place_of_a_writers_claim_is_an_error(tmp_path: Path) -> None:
+    os.mkfifo(tmp_path / "claim")
+    with pytest.raises(api.ConnectError, match="claim is not a regular file"):
+        LocalStore(tmp_path).read("claim")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import bz2
 import gzip
 import json
 import os
@@ -16,6 +17,7 @@ import pytest
 
 from ottla.connect.api import ConnectError, SourceRecord
 from ottla.connect.connectors.log_files import log_file, rotation
+from ottla.connect.connectors.log_files.core.files import Listed, Moved
 from tests.kit.thresholds import Limits
 from tests.systems.pipes import Source
 
@@ -529,3 +531,42 @@ def test_a_copy_that_is_first_seen_empty_and_then_rotated(tmp_path: Path, name: 
         else:
             copy.rename(tmp_path / name)
         assert rest(source) == ["2"]
+
+
+def test_a_name_that_is_not_utf_8_has_an_offset(tmp_path: Path) -> None:
+    (log := tmp_path / os.fsdecode(b"caf\xe9%41.log")).write_text("1\n")
+    with follow(tmp_path / "*.log") as source:
+        (record,) = source.poll()
+        assert json.dumps(record.source_partition, ensure_ascii=False).encode()
+    log.write_text("1\n2\n")
+    with source:
+        assert rest(source) == ["2"]
+
+
+@pytest.mark.parametrize("age_s", [0, 3600])
+def test_a_file_that_expands_hugely_does_not_hold_up_other_logs(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, age_s: int
+) -> None:
+    expanded = [0]
+
+    class Counting(bz2.BZ2File):
+        def read1(self, size: int = -1) -> bytes:
+            expanded[0] += len(data := super().read1(size))
+            assert expanded[0] < 100 << 20
+            return data
+
+    monkeypatch.setitem(log_file._DECOMPRESSORS, "bz2", Counting)
+    (tmp_path / "a.log").write_bytes(head := b"a" * 70_000 + b"\n")
+    (other := tmp_path / "b.log").touch()
+    with follow(tmp_path / "*.log") as source:
+        assert len(rest(source)) == 1
+        (rotated := tmp_path / "a.log.1.bz2").write_bytes(bz2.compress(head) + bz2.compress(bytes(1 << 20)) * 200)
+        os.utime(rotated, (time.time() - age_s,) * 2)
+        other.write_text("b\n")
+        assert "b" in [record.value["message"] for _ in range(2) for record in source.poll()]
+
+
+def test_a_file_that_became_a_fifo_after_the_listing_is_not_awaited(tmp_path: Path) -> None:
+    os.mkfifo(path := tmp_path / "a.log")
+    with pytest.raises(Moved):
+        log_file.LogFile((path.stat().st_dev, path.stat().st_ino), Listed(str(path), 0, 0, True, ""), 0, {})

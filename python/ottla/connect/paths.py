@@ -6,10 +6,12 @@ on the worker's host cannot be checked.
 
 from __future__ import annotations
 
+import os
 import re
+import stat
 from collections.abc import Iterator, Mapping
 from pathlib import Path
-from typing import Any, Final
+from typing import IO, Any, Final
 from urllib.parse import unquote, unquote_plus, urlsplit
 
 from ottla.client.lowlevel import ADMIN
@@ -40,6 +42,15 @@ def allowed_path(path: str | Path) -> Path:
     if problem := path_problem(path):
         raise ConnectError(f"{path} cannot be used: {problem}")
     return Path(path)
+
+
+def open_regular(path: str | Path) -> IO[bytes] | None:
+    """Open an `allowed_path` for unbuffered reading. Return None if it is no regular file: a FIFO would block."""
+    descriptor = os.open(allowed_path(path), os.O_RDONLY | os.O_NONBLOCK)
+    if stat.S_ISREG(os.fstat(descriptor).st_mode):
+        return os.fdopen(descriptor, "rb", buffering=0)
+    os.close(descriptor)
+    return None
 
 
 def local_path(value: str | tuple[str, ...]) -> Iterator[str]:

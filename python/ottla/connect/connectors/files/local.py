@@ -14,7 +14,7 @@ from ottla.connect.api import ConnectError, Setting
 from ottla.connect.connectors.files.config import FilesConfig
 from ottla.connect.connectors.files.task import FilesTask
 from ottla.connect.connectors.files.writers import FilesConnector
-from ottla.connect.paths import allowed_path, local_path
+from ottla.connect.paths import allowed_path, local_path, open_regular
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -68,7 +68,10 @@ class LocalStore:
 
     def read(self, path: str) -> bytes:
         with self._at(path, creates=False) as file:
-            return file.read_bytes()
+            if (opened := open_regular(file)) is None:
+                raise ConnectError(f"{file} is not a regular file: delete it")
+            with opened:
+                return opened.read()
 
     def write(self, path: str, content: bytes) -> None:
         with self._at(path) as file:

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import hashlib
 import logging
+import os
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from itertools import pairwise
 from typing import Annotated
+from urllib.parse import quote, unquote_to_bytes
 
 from ottla._common.expressions import InvalidExpression, Pattern
 from ottla.connect.api import ConfigError, ConnectError, Connector, Json, Setting, SourceRecord, SourceTask
@@ -76,6 +78,18 @@ def _explained() -> Iterator[None]:
         raise ConfigError("files", f"{error.filename} (files) cannot be read: let the worker's user read it") from error
 
 
+def _partition(name: str) -> Json:
+    """Return a log's source partition. JSON cannot hold a path that is not UTF-8, so that is percent-encoded."""
+    if name.encode(errors="replace").decode() == name:
+        return {"file": name}
+    return {"file": quote(os.fsencode(name)), "encoding": "percent"}
+
+
+def _log_name(partition: Json) -> str:
+    name = str(partition["file"])
+    return os.fsdecode(unquote_to_bytes(name)) if partition.get("encoding") == "percent" else name
+
+
 def _line_key(file: LogFile, position: int, text: str) -> str:
     return hashlib.blake2b(ascii((file.log, file.rank, position, text[:1024])).encode(), digest_size=8).hexdigest()
 
@@ -93,7 +107,7 @@ class LogFileTask(SourceTask[LogFileConfig]):
         bytes_max = record_bytes_max(self.context.client_settings, config.topic)
         self._splitter = MessageSplitter(config.topic, self._format.schema, bytes_max)
         self._line_bytes_max = max(READ_BYTES, min(bytes_max, LINE_BYTES_MAX))
-        offsets = {str(p["file"]): offset for p, offset in self.context.offsets() if "file" in p}
+        offsets = {_log_name(p): offset for p, offset in self.context.offsets() if "file" in p}
         places = [place for name, offset in offsets.items() for place in places_of(name, offset)]
         self._tracker = Tracker(config.files, places, self._on_loss, COPY_HOLD_S)
         with _explained():
@@ -109,7 +123,7 @@ class LogFileTask(SourceTask[LogFileConfig]):
         """By log: the state that its last offset stands for."""
         for name, offset in self._stored.items():
             if offset != offsets.get(name):
-                self.context.begin_at({"file": name}, offset)
+                self.context.begin_at(_partition(name), offset)
         if not self._stored:
             log.warning("no file matches %s yet", ", ".join(config.files))
             self.context.begin_at({"start": config.start}, {"patterns": checksum(",".join(config.files))})
@@ -163,7 +177,7 @@ class LogFileTask(SourceTask[LogFileConfig]):
         for name in self._stored.keys() | self._tracker.logs.keys():
             if (offset := self._tracker.offset(name)) != self._stored.get(name):
                 self._stored[name] = offset
-                self.context.advance({"file": name}, offset)
+                self.context.advance(_partition(name), offset)
             if name not in self._tracker.logs:
                 del self._stored[name]
 
@@ -220,7 +234,7 @@ class LogFileTask(SourceTask[LogFileConfig]):
 
     def _consume(self, file: LogFile, data: bytes, ends: list[int], *, is_cut: bool) -> list[SourceRecord]:
         """Advance a file's position, and return the records of `data`. With `is_cut`, its only record continues."""
-        position, partition, topic, schema = file.position, {"file": file.log}, self.config.topic, self._format.schema
+        position, partition, topic, schema = file.position, _partition(file.log), self.config.topic, self._format.schema
         records: list[SourceRecord] = []
 
         def split(text: str, start: int, before: Json) -> list[SourceRecord]:

@@ -7,6 +7,7 @@ import fcntl
 import gzip
 import logging
 import lzma
+import math
 import os
 import sys
 import time
@@ -16,7 +17,7 @@ from contextlib import suppress
 from typing import IO, Any, Final
 
 from ottla.connect.connectors.log_files.core.files import WINDOW_BYTES, File, FileId, Listed, Moved, digest_of
-from ottla.connect.paths import allowed_path
+from ottla.connect.paths import open_regular
 
 log = logging.getLogger("ottla.connect.log_files")
 
@@ -27,6 +28,9 @@ _FS_IOC_GETVERSION: Final = 0x8008_7601
 _SKIP_BYTES: Final = 1 << 20
 _CORRUPT: Final = (EOFError, OSError, zlib.error, lzma.LZMAError)
 RECENT_NS: Final = 60 * 10**9
+EXPANSION_MAX = 200
+"""A file that expands by more than this factor, and to more than `MEASURED_BYTES_MIN`, is not tested to its end."""
+MEASURED_BYTES_MIN = 32 << 20
 
 
 def is_recent(listed: Listed) -> bool:
@@ -89,9 +93,11 @@ class LogFile(File):
             if len(self._opened) >= OPEN_FILES_MAX:
                 next((file for file in self._opened if file.is_listed), self).close()
             try:
-                self._file = allowed_path(self.listed.path).open("rb", buffering=0)
+                self._file = open_regular(self.listed.path)
             except FileNotFoundError:
                 raise Moved from None
+            if self._file is None:
+                raise Moved
             self._opened[self] = None
             if ((status := self.status()).st_dev, status.st_ino) != self.id:
                 self.close()
@@ -115,15 +121,18 @@ class LogFile(File):
         self._decompressed = self._decompressed or _Decompressed(self.listed.path, self.open())
         return self._decompressed.read(position, count)
 
-    def length(self) -> int:
-        return self._measure()[0] if self.is_compressed else self.listed.size
+    def length(self, limit: float = math.inf) -> int:
+        return self._measure(limit)[0] if self.is_compressed else self.listed.size
 
     def is_complete(self) -> bool:
-        """Return whether a compressed file can be read to its end."""
-        return self.listed.size > 0 and self._measure()[2]
+        """Return whether a compressed file is known to be readable to its end."""
+        return self.listed.size > 0 and self._measure(EXPANSION_MAX * self.listed.size)[2]
 
-    def _measure(self) -> tuple[int, bytes, bool]:
-        """Decompress the file once. Its last bytes are kept, because the position is usually there."""
+    def _measure(self, limit: float) -> tuple[int, bytes, bool]:
+        """Decompress the file once. Its last bytes are kept, because the position is usually there.
+
+        All logs wait for this, and kilobytes can expand to gigabytes, so it gives up beyond `limit` bytes.
+        """
         if self._end is None:
             length, tail, self._decompressed = 0, b"", None
             (file := self.open()).seek(0)
@@ -131,6 +140,8 @@ class LogFile(File):
                 stream = _DECOMPRESSORS[self.listed.path.rpartition(".")[2]](file)
                 while data := stream.read1(_SKIP_BYTES):
                     length, tail = length + len(data), (tail + data[-WINDOW_BYTES:])[-WINDOW_BYTES:]
+                    if length > max(limit, MEASURED_BYTES_MIN):
+                        return length, tail, False
             except _CORRUPT:
                 self._end = length, tail, False
             else:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import base64
 import hashlib
+import math
 import re
 import zlib
 from abc import ABC, abstractmethod
@@ -177,8 +178,8 @@ class File(ABC):
         """Return up to `count` bytes, which are decompressed unless `is_raw`."""
 
     @abstractmethod
-    def length(self) -> int:
-        """Return the size after decompression."""
+    def length(self, limit: float = math.inf) -> int:
+        """Return the size after decompression. If that exceeds `limit`, any size between the two may be returned."""
 
     @property
     def has_unread(self) -> bool:

@@ -158,7 +158,9 @@ class Matching:
         files = [file for file in self._with_head(place) if self._is_free(place, file) and is_eligible(file)]
         for file in sorted(files, key=preference):
             is_possible = (
-                file.length() == place.extent if "c" in place.flags else not self._is_beside_source(place, file)
+                file.length(place.extent) == place.extent
+                if "c" in place.flags
+                else not self._is_beside_source(place, file)
             )
             if is_possible and not self._is_later(place, file) and self._fits(place, file):
                 self._assign(place, file)
@@ -219,7 +221,7 @@ def _begins_with(original: File, file: File) -> bool:
     """
     sample = file.read(0, _SAMPLE_BYTES)
     if sample and sample == original.read(0, len(sample)):
-        length = file.length()
+        length = file.length(2 * original.listed.size)  # the original may have grown since it was listed
         if (found := original.fingerprint(length)) and found == file.fingerprint(length):
             return True
     if not original.is_unchanged():
