@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Mapping
-from typing import Any, Final
+from collections.abc import Collection, Iterable, Mapping
+from typing import Any, Final, NamedTuple
 from urllib.parse import quote, unquote
 
 from ottla._config.providers import without_placeholders
@@ -32,6 +32,7 @@ _PART: Final = re.compile(
 )
 """The prefix of the settings that belong together: those of a converter, a client, a transform, or the connector."""
 _URL: Final = re.compile(r"://[^/@:]*:[^/@]+@")
+_CONTROL: Final = re.compile(r"[\x00-\x08\x0b-\x1f\x7f-\x9f]")
 LENGTH_MIN: Final = 4
 """Shorter secrets are not redacted from text, because they would match ordinary words."""
 
@@ -129,3 +130,19 @@ def scrubbed(text: str, secrets: Iterable[str]) -> str:
         if len(secret) >= LENGTH_MIN:
             text = re.sub(rf"(?<![\w.]){re.escape(secret)}(?!\.?\w)", HIDDEN, text)
     return text
+
+
+class Redaction(NamedTuple):
+    """What no trace, log line or dead letter of a connector may show. Its target may quote a request in an error.
+
+    Attributes:
+        secrets: The values of the connector's secret settings.
+        provided: The values of config providers.
+    """
+
+    secrets: Collection[str] = ()
+    provided: Collection[str] = ()
+
+    def apply(self, text: str) -> str:
+        """Return a message without these, and without the control characters that a terminal would obey."""
+        return _CONTROL.sub("\ufffd", without_provided(scrubbed(text, self.secrets), self.provided))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import base64
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Any, ClassVar
@@ -12,7 +13,7 @@ import pytest
 import trio
 
 import ottla
-from ottla.client.sync import Producer
+from ottla.client.sync import Consumer, Producer
 from ottla.connect.api import Connector, Guarantee, SinkRecord, SinkTask
 from ottla.connect.connectors.http_sink import HttpSink, HttpSinkConfig, HttpSinkTask
 from ottla.connect.pipeline import Converters
@@ -111,6 +112,33 @@ def test_a_worker_shows_why_a_task_is_stalled_and_restarts_it_without_repeats(
             wait_until(lambda: server.rejections > 1)
     assert [body for _, body in server.bodies] == [1, 2]
     broker.assert_committed(f"connect-{topic}", {topic: 2})
+
+
+def test_secrets_that_a_target_quotes_reach_neither_the_log_nor_dead_letters(broker: Inspector, tmp_path: Path) -> None:
+    secrets = ["the-path", "the-key", "the-password", base64.b64encode(b"u:the-password").decode()]
+
+    class Quoting(Receiver):
+        def respond(self, path: str, body: bytes) -> tuple[int, bytes]:
+            return 400, f"\x1b[2J\nforged {' '.join(secrets)} end".encode()
+
+    with Producer(broker.bootstrap_servers) as producer:
+        producer.send_many([b"1"], topic=(topic := broker.create_topic())).wait()
+    with (server := Quoting()).running():
+        config = {"name": topic, "connector.class": "HttpSink", "topics": topic, "errors.tolerance": "all"}
+        config |= {"url": f"http://127.0.0.1:{server.port}/the-path", "user": "u", "password": "the-password"}
+        config |= {"headers": "X-Key: the-key, X-Other: 1"}
+        config |= {"errors.deadletterqueue.topic.name": (letters := broker.create_topic())}
+        config |= {"errors.deadletterqueue.context.headers.enable": "true"}
+        (file := tmp_path / "sink.properties").write_text("\n".join(f"{name}={text}" for name, text in config.items()))
+        with (
+            alone(broker.bootstrap_servers, tmp_path, file),
+            Consumer(broker.bootstrap_servers, group_id=letters, auto_offset_reset="earliest") as consumer,
+        ):
+            consumer.subscribe([letters])
+            (letter,) = wait_until(lambda: list(consumer.poll(timeout_ms=200)))
+    for text in ((tmp_path / "worker.log").read_text(), b"".join(value or b"" for _, value in letter.headers).decode()):
+        assert "400 \ufffd[2J forged [hidden] [hidden] [hidden] [hidden] end" in text
+        assert not [secret for secret in secrets if secret in text]
 
 
 class MergingTask(SinkTask[HttpSinkConfig]):

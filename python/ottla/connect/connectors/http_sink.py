@@ -35,6 +35,7 @@ from ottla.connect.connectors.certificates import TRUSTED
 from ottla.connect.connectors.templates import record_id
 from ottla.connect.connectors.values import as_json
 from ottla.connect.convert.json_values import write_json
+from ottla.connect.secrets import scrubbed
 from ottla.connect.settings import other_security_keys
 
 log = logging.getLogger("ottla.connect.http")
@@ -111,6 +112,7 @@ class HttpTask(SinkTask[C]):
         headers = {name.strip(): text.strip() for name, text in (line.split(":", 1) for line in lines)}
         if config.token is not None:
             headers["Authorization"] = f"Bearer {config.token.reveal()}"
+        self._header_values = [text for name, text in headers.items() if name.lower() not in ("accept", "content-type")]
         self._client = async_client(
             client_context(config.ssl_ca),
             headers=headers,
@@ -165,7 +167,7 @@ class HttpTask(SinkTask[C]):
             return response
         if response.has_redirect_location:
             raise ConnectError(f"{host} responded with the redirect {response.status_code}: set url to the new address")
-        message = f"{host} responded with {response.status_code} {response.text[:500].strip()}"
+        message = f"{host} responded with {response.status_code} {self._excerpt(response)}"
         if response.status_code in self.retried_statuses:
             pause_s = _retry_after_s(response.headers.get("Retry-After", ""))
             self._retry_at = time.monotonic() + min(pause_s, RETRY_AFTER_MAX_S)
@@ -177,6 +179,13 @@ class HttpTask(SinkTask[C]):
         if response.status_code in (400, 409, 413, 422):
             raise Rejected(message)
         raise ConnectError(f"{message}: check url and headers")
+
+    def _excerpt(self, response: httpx.Response) -> str:
+        """Return the beginning of a response as one line, without the secrets of the request, which it may quote."""
+        request = response.request
+        login = request.headers.get("Authorization", "").rpartition(" ")[2]
+        secrets = [*self._header_values, login, request.url.path[1:], request.url.query.decode()]
+        return " ".join(scrubbed(response.text[:10_000], secrets).split())[:500]
 
     async def _exchange(self, method: str, url: str, content: bytes, headers: Mapping[str, str]) -> httpx.Response:
         """Send a request. The status of a write counts without its body, or an accepted write would be repeated."""

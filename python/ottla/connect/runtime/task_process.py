@@ -30,6 +30,7 @@ from ottla.connect.runtime.channel import Channel, Message
 from ottla.connect.runtime.parts import Parts, make_parts
 from ottla.connect.runtime.task_topics import TopicCreation
 from ottla.connect.runtime.tolerance import Tolerance
+from ottla.connect.secrets import Redaction
 
 log = logging.getLogger("ottla.connect.tasks")
 
@@ -38,6 +39,18 @@ TOPICS_INTERVAL_S: Final = 0.01
 """How long a reported topic is not reported again. A reset of the list takes longer to become visible."""
 LEAVE_GROUP_TIMEOUT_S: Final = 4.0
 """The time that a sink has to leave its consumer group after its worker has died."""
+
+
+class RedactingFormatter(logging.Formatter):
+    """The format of a task's log, which has none of its connector's secrets."""
+
+    def __init__(self, redaction: Redaction) -> None:
+        super().__init__()
+        self._redaction = redaction
+
+    def format(self, record: logging.LogRecord) -> str:
+        text = self._redaction.apply(super().format(record))
+        return f"{self.formatTime(record)} {record.levelname} {record.name}: {text}"
 
 
 class WorkerLink:
@@ -92,7 +105,8 @@ Listen = Callable[[Runner, source.Context | sink.Context], None]
 async def run_task(start: Message, worker: WorkerLink, listen: Listen) -> None:
     """Run the task in the start message until the worker stops it, or raise the error that fails it."""
     parts = make_parts(start["config"], start["worker"])
-    tolerance = Tolerance(parts.common, connector=start["connector"], task=start["task"])
+    redaction = Redaction(**start.get("redaction", {}))
+    tolerance = Tolerance(parts.common, connector=start["connector"], task=start["task"], redaction=redaction)
     async with AsyncExitStack() as stack:
         if tolerance.topic:
             await stack.enter_async_context(tolerance.dead_letters(start["producer"]))
@@ -167,7 +181,10 @@ async def _replay(start: Message) -> Message:
             on_failure=lambda letter, error: log.warning("%s: a dead letter failed again: %s", parts.name, error),
         )
     except Exception as error:
-        return {"status": 400 if isinstance(error, ConnectError | ValueError) else 500, "error": str(error)}
+        return {
+            "status": 400 if isinstance(error, ConnectError | ValueError) else 500,
+            "error": Redaction(**start["redaction"]).apply(str(error)),
+        }
     return counts._asdict()
 
 
@@ -178,6 +195,8 @@ async def main(end: socket.socket) -> None:
         return
     set_default(Access(**start["access"]))
     set_levels(start["loggers"])
+    for handler in logging.root.handlers:
+        handler.setFormatter(RedactingFormatter(Redaction(**start.get("redaction", {}))))
     if "replay" in start:
         await channel.send(await _replay(start))
         return
@@ -239,7 +258,7 @@ def end_with_worker(descriptor: int) -> None:
 if __name__ == "__main__":
     threading.Thread(target=end_with_worker, args=[int(sys.argv[1])], daemon=True).start()
     signal.signal(signal.SIGINT, signal.SIG_IGN)  # Ctrl-C reaches the process group; the worker stops its tasks
-    logging.basicConfig(format="%(asctime)s %(levelname)s %(name)s: %(message)s", level=logging.INFO)
+    logging.basicConfig(level=logging.INFO)
     logging.getLogger("httpx").setLevel(logging.WARNING)  # at INFO it logs the URL of every request
     gc.freeze()
     gc.set_threshold(50_000)  # records are allocated in thousands and form no cycles

@@ -21,6 +21,7 @@ from ottla.client.lowlevel import (
 from ottla.connect.api import ConfigError, ConnectError, DataError, RetriableError, SourceRecord
 from ottla.connect.pipeline import ServiceError, StageError
 from ottla.connect.runtime.clients import open_admin
+from ottla.connect.secrets import Redaction
 from ottla.errors import ErrorCode, KafkaError
 
 log = logging.getLogger("ottla.connect.errors")
@@ -63,8 +64,10 @@ class ToleranceExceeded(ConnectError):
 class Tolerance:
     """The error handler of one task, configured by `errors.*`."""
 
-    def __init__(self, config: Mapping[str, Any], *, connector: str, task: int) -> None:
-        self._connector, self._task = connector, task
+    def __init__(
+        self, config: Mapping[str, Any], *, connector: str, task: int, redaction: Redaction | None = None
+    ) -> None:
+        self._connector, self._task, self._redaction = connector, task, redaction or Redaction()
         self.tolerates_all = config["errors.tolerance"] == "all"
         self._logs, self._logs_records = config["errors.log.enable"], config["errors.log.include.messages"]
         self.topic: str = config.get("errors.deadletterqueue.topic.name") or ""
@@ -143,8 +146,8 @@ class Tolerance:
                 "stage": error.stage,
                 "class.name": error.class_name,
                 "exception.class.name": exception_class(error.error),
-                "exception.message": str(error.error),
-                "exception.stacktrace": "".join(traceback.format_exception(error.error)),
+                "exception.message": self._redaction.apply(str(error.error)),
+                "exception.stacktrace": self._redaction.apply("".join(traceback.format_exception(error.error))),
             }
         return error_headers(PREFIX, context)
 

@@ -22,7 +22,7 @@ from ottla.connect.runtime.leave_group import remove_dead_member
 from ottla.connect.runtime.loggers import set_level
 from ottla.connect.runtime.storage import ConnectorTopic, Storage
 from ottla.connect.runtime.task_run import TaskRun, run_replay
-from ottla.connect.secrets import scrubbed, secrets_of, without_provided
+from ottla.connect.secrets import Redaction, secrets_of
 from ottla.connect.worker.assignment import Assignment, Members, assignment_of
 from ottla.connect.worker.codec import StorageRecord, TaskId
 from ottla.connect.worker.configs import Config, TargetState, fencing_record, task_records
@@ -326,9 +326,13 @@ class Worker:
                     log.warning("the tasks of %s are not written yet: %s", name, error)
                     await trio.sleep(RETRY_S)
 
-    def _scrubbed(self, name: str, config: Mapping[str, str], text: str) -> str:
+    def _redaction(self, name: str, config: Mapping[str, str]) -> Redaction:
+        """Return the connector's own secrets. Its processes get these, so the worker's are not among them."""
         secrets = [config[key] for key in self.access_of(config).call(secrets_of, config)]
-        return without_provided(scrubbed(text, secrets), self.provided(name))
+        return Redaction(secrets, list(self._provided.get(name, ())))
+
+    def _scrubbed(self, name: str, config: Mapping[str, str], text: str) -> str:
+        return self._redaction(name, config)._replace(provided=self.provided(name)).apply(text)
 
     async def restart(self, name: str, *, include_tasks: bool, only_failed: bool) -> None:
         """Restart the connector instance and the tasks of a connector that run on this worker."""
@@ -412,6 +416,7 @@ class Worker:
             "task": task.task,
             "config": texts,
             "access": asdict(self.access_of(config)),
+            "redaction": self._redaction(task.connector, config)._asdict(),
             "worker": settings.converter_settings(),
             "producer": {"client.id": f"connector-producer-{task}", **producer},
             "consumer": {
@@ -439,6 +444,7 @@ class Worker:
         start: dict[str, Any] = {
             "config": texts,
             "access": asdict(access),
+            "redaction": self._redaction(name, config)._asdict(),
             "worker": settings.converter_settings(),
             "producer": settings.producer_settings(texts, is_operator=access.is_operator),
             "consumer": settings.consumer_settings(texts, is_operator=access.is_operator),
