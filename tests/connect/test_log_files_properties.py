@@ -121,6 +121,21 @@ def test_each_line_is_read_once(style: str, examples: int) -> None:
     settings(max_examples=examples)(given(style=st.just(style), **CASES)(check))()
 
 
+@pytest.mark.parametrize("pattern", ["app.log", "app*"])
+@pytest.mark.parametrize(
+    ("header", "events"),
+    [
+        ("", [20, "poll", "poll", "step", "step", 1, "poll", 1, "rotate"]),
+        ("#" * 300 + "\n", ["step", "step", "poll", 1, "rotate"]),
+    ],
+    ids=["not repeated", "not lost"],
+)
+def test_a_copy_is_finished_and_compressed_between_two_scans(
+    pattern: str, header: str, events: list[int | str]
+) -> None:
+    check("copytruncate compress", header, pattern, events)
+
+
 def check(style: str, header: str, pattern: str, events: list[int | str]) -> None:
     found: list[str] = []
 

@@ -312,14 +312,15 @@ class Copies:
         if original is None or original is file:
             file.seek(file.position * copy.is_likely)
             return
-        if not file.is_compressed and file.listed.size != file.position:
+        if (length := file.length()) != file.position:  # it may have grown just before it was compressed
             if not _begins_with(original, file):
                 file.seek(0)
                 return
-            is_copying = self._now < copy.due and file.listed.size <= copy.limit
-            file.seek(file.listed.size)
+            is_copying = self._now < copy.due and length <= copy.limit
+            was_compressed = original.is_compressed and not file.is_listed  # the original's position went to the result
+            file.seek(length)
             file.copy = copy = copy._replace(
-                is_likely=copy.is_likely and (is_copying or not file.listed.is_matched),
+                is_likely=copy.is_likely and (is_copying or was_compressed or not file.listed.is_matched),
                 due=self._now + self._hold_s if is_copying else copy.due,
             )
         elif original.fingerprint(file.position) != file.digest:
