@@ -18,6 +18,7 @@ import pytest
 from ottla.connect.api import ConnectError, SourceRecord
 from ottla.connect.connectors.log_files import log_file, rotation
 from ottla.connect.connectors.log_files.core.files import Listed, Moved
+from ottla.connect.connectors.log_files.decompression import DECOMPRESSORS
 from tests.kit.thresholds import Limits
 from tests.systems.pipes import Source
 
@@ -455,7 +456,7 @@ def test_a_large_compressed_file_is_not_decompressed_at_each_scan(
 ) -> None:
     (log := tmp_path / "a.log").write_text("".join(f"{os.urandom(500).hex()}\n" for _ in range(400)))
     data, passes = gzip.compress(log.read_bytes()), list[int]()
-    monkeypatch.setitem(log_file._DECOMPRESSORS, "gz", lambda file: passes.append(0) or gzip.open(file))  # type: ignore[func-returns-value]  # noqa: SIM115
+    monkeypatch.setitem(DECOMPRESSORS, "gz", lambda file: passes.append(0) or gzip.open(file))  # type: ignore[func-returns-value]  # noqa: SIM115
     with follow(log, on_data_loss="fail") as source, (tmp_path / "a.log.1.gz").open("wb", 0) as compressed:
         assert len(rest(source)) == 400
         log.rename(tmp_path / "a.log.1")
@@ -555,7 +556,7 @@ def test_a_file_that_expands_hugely_does_not_hold_up_other_logs(
             assert expanded[0] < 100 << 20
             return data
 
-    monkeypatch.setitem(log_file._DECOMPRESSORS, "bz2", Counting)
+    monkeypatch.setitem(DECOMPRESSORS, "bz2", Counting)
     (tmp_path / "a.log").write_bytes(head := b"a" * 70_000 + b"\n")
     (other := tmp_path / "b.log").touch()
     with follow(tmp_path / "*.log") as source:

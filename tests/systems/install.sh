@@ -89,6 +89,7 @@ for name in "$@"; do
     logrotate)
       package logrotate logrotate
       package faketime faketime
+      package zstd zstd
       ;;
     minio) conda minio minio-server=2025.01.20.14.49.07 ;;
     mariadb) package mariadbd mariadb-server ;;

@@ -2,17 +2,22 @@
 
 from __future__ import annotations
 
+import bz2
 import glob
 import gzip
+import io
 import lzma
 import os
 import subprocess
+import zipfile
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from datetime import date, timedelta
 from pathlib import Path
 from random import Random
 from typing import IO
+
+import zstandard
 
 from tests.systems.servers import program
 
@@ -36,13 +41,39 @@ class Generation:
 
 def content(path: Path) -> bytes:
     data = path.read_bytes()
-    return (
-        gzip.decompress(data) if path.suffix == ".gz" else lzma.decompress(data) if path.suffix == ".xz" else data
-    ).lstrip(b"\0")
+    match path.suffix:
+        case ".gz":
+            data = gzip.decompress(data)
+        case ".xz":
+            data = lzma.decompress(data)
+        case ".zst":
+            data = zstandard.ZstdDecompressor().decompressobj().decompress(data)
+        case ".zip":
+            with zipfile.ZipFile(path) as archive:
+                data = archive.read(archive.infolist()[0])
+    return data.lstrip(b"\0")
+
+
+def zipped(*members: bytes, method: int = zipfile.ZIP_DEFLATED) -> bytes:
+    with zipfile.ZipFile(out := io.BytesIO(), "w") as archive:
+        for number, data in enumerate(members):
+            archive.writestr(zipfile.ZipInfo(f"{number}.log"), data, method)
+    return out.getvalue()
+
+
+def compressed(data: bytes, suffix: str) -> bytes:
+    compressors: dict[str, Callable[[bytes], bytes]] = {
+        ".gz": lambda data: gzip.compress(data, 1, mtime=0),
+        ".bz2": bz2.compress,
+        ".xz": lambda data: lzma.compress(data, preset=0),
+        ".zst": zstandard.compress,
+        ".zip": zipped,
+    }
+    return compressors[suffix](data)
 
 
 def compress(path: Path, target: Path, step: Step) -> None:
-    data = gzip.compress(path.read_bytes(), 1, mtime=0)
+    data = compressed(path.read_bytes(), target.suffix if target.suffix != ".tmp" else ".gz")
     with target.open("wb", 0) as file:
         for part in (data[: len(data) // 2], data[len(data) // 2 :]):
             step()
@@ -148,11 +179,12 @@ class Logrotate(Writer):
         self.is_copied, self.is_truncated = how == "copy", how == "copytruncate"
         self.mode = choice(["ab", "wb"])
         dates = ["-%Y%m%d", ".%Y-%m-%d", "_%Y%m%d%H", "-%s", "-%d-%m-%Y", "%Y%m%d", "-%Y-%m-%d_%H-%M-%S"]
-        xz = ["compress", "compresscmd /usr/bin/xz", "compressext .xz", "compressoptions -0"]
+        command, suffix = choice([("xz", ".xz"), ("zstd", ".zst")])
+        other = ["compress", f"compresscmd /usr/bin/{command}", f"compressext {suffix}", "compressoptions -1"]
         self.options = [
             how,
             f"rotate {choice([0, 1, 2, 3, 50, 50, 50])}",
-            *choice([[], [], ["compress"], ["compress", "delaycompress"], xz]),
+            *choice([[], [], ["compress"], ["compress", "delaycompress"], other]),
             *choice([[], [], ["start 0"], ["start 7"], ["dateext"], ["dateext", f"dateformat {choice(dates)}"]]),
             *choice([[], [], [], ["extension .log"], ["addextension .old"]]),
         ]
@@ -197,17 +229,17 @@ class Log4j(Writer):
 
     def draw(self) -> None:
         choice = self.random.choice
-        self.index, self.keep, self.gz = (
+        self.index, self.keep, self.suffix = (
             choice(["min", "max", "date", "direct"]),
             choice([1, 3, 50]),
-            choice(["", ".gz"]),
+            choice(["", "", "", ".gz", ".zst", ".zip"]),
         )
         counters = ["{name}.log.{i}", "{name}.{i}.log", "{name}-{i}.log"]
         dates = ["{name}-{d:%m-%d-%Y}-{i}.log", "{name}.{d:%Y-%m-%d}.{i}.log", "{name}.log.{d:%Y-%m-%d}-{i}"]
         self.form = choice(counters if self.index in ("min", "max") else dates)
         self.folder = choice(["logs", "logs", "old"])
         (self.root / self.folder).mkdir(exist_ok=True)
-        self.options = [self.index, self.form + self.gz, f"max={self.keep}", self.folder]
+        self.options = [self.index, self.form + self.suffix, f"max={self.keep}", self.folder]
         self.rotated = [f"{folder}/{self.name}*" for folder in ("logs", self.folder)]
         # Without a pattern, `app-1.log` is another application's log, and direct writing has no fixed name.
         is_ambiguous = self.form == "{name}-{i}.log" or self.index == "direct"
@@ -232,18 +264,18 @@ class Log4j(Writer):
         else:
             number, oldest = self.rotations - 1, self.rotations - 1 - self.keep
         if self.rotations > self.keep:
-            self._name(oldest, self.gz).unlink()
+            self._name(oldest, self.suffix).unlink()
         for old, new in moves:
             step()
-            self._name(old, self.gz).rename(self._name(new, self.gz))
+            self._name(old, self.suffix).rename(self._name(new, self.suffix))
         if self.index == "direct":
             self.path = self._name(self.rotations)
         else:
             self.path.rename(self._name(number))
         step()
         self.reopen()
-        if self.gz:
-            compress(self._name(number), self._name(number, ".gz"), step)
+        if self.suffix:
+            compress(self._name(number), self._name(number, self.suffix), step)
             self._name(number).unlink()
 
 

@@ -53,3 +53,14 @@ class MySqlRows:
 
 def pgoutput_row(data: bytes, at: int, unavailable: str) -> tuple[list[str | None], int]:
     """Decode the `TupleData` at an index. Return its texts (`unavailable` if omitted) and the index after it."""
+
+@final
+class ZstdDecoder:
+    """Decompresses a stream of zstd frames with windows of up to 128 MiB."""
+
+    def __new__(cls) -> Self: ...
+    def decompress(self, data: bytes, bytes_max: int) -> tuple[bytes, int, bool]:
+        """Return up to `bytes_max` bytes, how many bytes of `data` were used, and whether a frame has ended. Blocking.
+
+        Pass the rest of `data` to the next call. Raises `OSError` if the stream is corrupt.
+        """

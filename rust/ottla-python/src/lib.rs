@@ -46,6 +46,8 @@ mod _native {
     #[pymodule_export]
     use crate::commits::CommitGate;
     #[pymodule_export]
+    use crate::connect::decompression::ZstdDecoder;
+    #[pymodule_export]
     use crate::connect::json::SchemaJsonWriter;
     #[pymodule_export]
     use crate::connect::rows::{MySqlRows, RowConverter, pgoutput_row};

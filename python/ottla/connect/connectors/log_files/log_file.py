@@ -2,31 +2,25 @@
 
 from __future__ import annotations
 
-import bz2
 import fcntl
-import gzip
 import logging
-import lzma
 import math
 import os
 import sys
 import time
-import zlib
-from collections.abc import Callable
 from contextlib import suppress
-from typing import IO, Any, Final
+from typing import IO, Final
 
 from ottla.connect.connectors.log_files.core.files import WINDOW_BYTES, File, FileId, Listed, Moved, digest_of
+from ottla.connect.connectors.log_files.decompression import CORRUPT, open_stream
 from ottla.connect.paths import open_regular
 
 log = logging.getLogger("ottla.connect.log_files")
 
 OPEN_FILES_MAX = 512
 """Beyond this number, the files that were opened first are closed."""
-_DECOMPRESSORS: Final[dict[str, Callable[[IO[bytes]], Any]]] = {"gz": gzip.open, "bz2": bz2.open, "xz": lzma.open}
 _FS_IOC_GETVERSION: Final = 0x8008_7601
 _SKIP_BYTES: Final = 1 << 20
-_CORRUPT: Final = (EOFError, OSError, zlib.error, lzma.LZMAError)
 RECENT_NS: Final = 60 * 10**9
 EXPANSION_MAX = 200
 """A file that expands by more than this factor, and to more than `MEASURED_BYTES_MIN`, is not tested to its end."""
@@ -47,8 +41,7 @@ class _Decompressed:
         self._head = self._read(0, WINDOW_BYTES)
 
     def _rewind(self) -> None:
-        self._file.seek(0)
-        self._stream = _DECOMPRESSORS[self._path.rpartition(".")[2]](self._file)
+        self._stream = open_stream(self._path, self._file)
         self._start, self._buffer, self._has_ended = 0, b"", False
 
     def read(self, position: int, count: int) -> bytes:
@@ -66,7 +59,7 @@ class _Decompressed:
                 return self._buffer[:count]
             try:
                 data = self._stream.read1(min(_SKIP_BYTES, position + count - self._start))
-            except _CORRUPT as error:
+            except CORRUPT as error:
                 log.warning("%s cannot be decompressed to its end, so lines may be lost: %s", self._path, error)
                 data = b""
             self._buffer, self._has_ended = self._buffer + data, not data
@@ -135,14 +128,13 @@ class LogFile(File):
         """
         if self._end is None:
             length, tail, self._decompressed = 0, b"", None
-            (file := self.open()).seek(0)
+            stream = open_stream(self.listed.path, self.open())
             try:
-                stream = _DECOMPRESSORS[self.listed.path.rpartition(".")[2]](file)
                 while data := stream.read1(_SKIP_BYTES):
                     length, tail = length + len(data), (tail + data[-WINDOW_BYTES:])[-WINDOW_BYTES:]
                     if length > max(limit, MEASURED_BYTES_MIN):
                         return length, tail, False
-            except _CORRUPT:
+            except CORRUPT:
                 self._end = length, tail, False
             else:
                 self._end = length, tail, True

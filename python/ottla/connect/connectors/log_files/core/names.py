@@ -11,8 +11,8 @@ from fnmatch import fnmatchcase
 from functools import lru_cache
 from typing import Final
 
-COMPRESSED: Final = (".gz", ".bz2", ".xz")
-_UNREADABLE: Final = (".zst", ".lz4", ".zip", ".Z")
+COMPRESSED: Final = (".gz", ".bz2", ".xz", ".zst", ".zip")
+_UNREADABLE: Final = (".lz4", ".Z")
 _YEAR: Final = r"(?:19|20)\d\d"
 _DATE: Final = rf"(?:{_YEAR}[._-]?W?[0-5]\d|\d\d[._-]?\d\d[._-]?{_YEAR}|\d\d-\d\d-\d\d|1\d{{9}})[\d._T:-]*"
 _SUFFIX: Final = re.compile(rf"(?:\.\d[\d._T:-]*|[._-]?{_DATE})(?:\.old|\.bak)?|\.old|\.bak|\.tmp")
