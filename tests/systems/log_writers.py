@@ -206,7 +206,8 @@ class Logrotate(Writer):
         (config := self.root / "conf").write_text("\n".join([f"{self.path} {{", *self.options, *script, "}\n"]))
         config.chmod(0o644)
         (library,) = glob.glob("/usr/lib/*/faketime/libfaketime.so.1")
-        later = {"LD_PRELOAD": library, "FAKETIME": f"+{self.rotations}d", "NO_FAKE_STAT": "1"}
+        day = date(2026, 12, 29) + timedelta(self.rotations)
+        later = {"LD_PRELOAD": library, "FAKETIME": f"{day} 12:00:00", "NO_FAKE_STAT": "1", "TZ": "UTC"}
         with subprocess.Popen(
             [program("logrotate"), "-f", "-s", "/dev/null", config],
             stdin=subprocess.PIPE,

@@ -1,22 +1,22 @@
 """LogFileSource reads each line once, through the rotations of the real logrotate, of Log4j and of the kubelet.
 
 A case is a seed. It draws the writers, their rotations, and a sequence of writes, rotations, polls and restarts.
+Repeat one with `check(seed)`.
 """
 
 from __future__ import annotations
 
-import fcntl
 import secrets
 import tempfile
 from collections import Counter
 from collections.abc import Iterable
 from pathlib import Path
 from random import Random
-from typing import Any
 from unittest.mock import patch
 
 import pytest
 
+from tests.systems.log_disk import Disk
 from tests.systems.log_writers import Kubelet, Log4j, Logrotate, Writer
 from tests.systems.pipes import Source
 from tests.systems.servers import install
@@ -25,7 +25,6 @@ pytestmark = pytest.mark.systems
 
 EVENTS = ["write"] * 6 + ["rotate"] * 4 + ["poll"] * 2 + ["late", "failed poll", "stop", "drain"]
 HEADERS = [b"", b"", b"# started|\n", b"# " + b"#" * 5000 + b"|\n"]
-_ioctl = fcntl.ioctl
 
 
 class Case:
@@ -33,8 +32,7 @@ class Case:
 
     def __init__(self, seed: int, root: Path) -> None:
         self.random, self.now, self.is_running = (random := Random(seed)), 0.0, False
-        self.has_more, self.has_generations = False, seed % 2 == 0
-        """Whether the task has more to read, and whether the file system tells a reused inode from the old one."""
+        self.has_more, self.disk = False, Disk(root, seed)
         self.found: Counter[str] = Counter()
         self.history: list[str] = []
         header, self.are_equal = random.choice(HEADERS), random.random() < 0.3
@@ -49,14 +47,6 @@ class Case:
 
     def sleep(self, seconds: float) -> None:
         self.now, self.has_more = self.now + seconds / 100, not seconds
-
-    def ioctl(self, *arguments: Any) -> bytes:
-        try:
-            if self.has_generations:
-                return bytes(_ioctl(*arguments))
-        except OSError:
-            self.has_generations = False
-        raise OSError
 
     def start(self) -> None:
         if not self.is_running:
@@ -83,6 +73,7 @@ class Case:
         self.stop()
 
     def step(self) -> None:
+        self.disk.sync()
         if (draw := self.random.random()) < 0.15:
             self.history.append("(restart)" if draw < 0.04 else "(poll)")
             if draw < 0.04:
@@ -95,6 +86,7 @@ class Case:
             while self.poll() or self.has_more:
                 pass
             self.now += 5
+            self.disk.tick()
         required, written = Counter[str](), Counter[str]()
         for writer in self.writers:
             for generation in writer.generations:
@@ -113,7 +105,7 @@ class Case:
                 others = [other.data for other in everything if other is not generation]
                 if generation.is_deleted:  # the part of it that was read also begins another file
                     lines.update(max((shared(generation.data, other) for other in others), key=len, default=[]))
-                elif writer.is_truncated or not self.has_generations:  # the log begins again with all of it
+                elif writer.is_truncated or not self.disk.has_generations:  # the log begins again with all of it
                     later = [other.data for other in writer.generations if other is not generation]
                     if any(other.startswith(generation.data) for other in later):
                         lines.update(lines_of(generation.data))
@@ -123,6 +115,7 @@ class Case:
         random = self.random
         for writer in self.writers:
             writer.write(random.choice([0, 2]))
+            self.disk.sync()
         self.drain()
         for event in random.choices(EVENTS, k=random.randint(10, 40)):
             writers = (
@@ -136,7 +129,9 @@ class Case:
                 elif event == "late":
                     writer.write_late()
                 elif event == "rotate":
+                    self.disk.tick()
                     writer.rotate(self.step)
+                self.disk.sync()
             if action := {"poll": self.poll, "failed poll": self.fail_poll, "stop": self.stop, "drain": self.drain}.get(
                 event
             ):
@@ -167,13 +162,13 @@ def check(seed: int) -> None:
         try:
             with (
                 patch.multiple("time", monotonic=lambda: case.now, sleep=case.sleep),
-                patch("fcntl.ioctl", case.ioctl),
+                case.disk.mounted(),
                 patch("ottla.connect.connectors.log_files.READ_BYTES", 6000),
             ):
                 case.run()
         except Exception as error:
-            error.add_note("\n".join([f"seed {seed}", *map(repr, case.writers), "; ".join(case.history)]))
-            raise
+            details = [f"seed {seed}: {error!r}", *map(repr, [case.disk, *case.writers]), "; ".join(case.history)]
+            raise AssertionError("\n".join(details)) from error
         finally:
             case.stop()
             for writer in case.writers:
