@@ -52,7 +52,7 @@ class Tracker:
         self._by_path: dict[int, LogFile] = {}
         self._orphans = list(places)
         """The positions without a file. They are kept while their family has no file, as on an unmounted volume."""
-        self._changed: set[LogFile] = set()
+        self._changed: dict[LogFile, None] = {}
         """The files whose consumed part must be verified."""
         self._incomplete: dict[FileId, tuple[Listed, bool]] = {}
         """The compressed files that are being written, and whether each was tested in that state."""
@@ -82,7 +82,7 @@ class Tracker:
 
     def on_moved(self) -> None:
         """Verify the open files in the next scan. A rewrite may have kept a file's size and modification time."""
-        self._changed.update(file for file in self._opened if file.is_done or not file.is_compressed)
+        self._changed |= {file: None for file in self._opened if file.is_done or not file.is_compressed}
         self._scan_due = 0.0
 
     def remove(self, file: LogFile) -> None:
@@ -110,9 +110,10 @@ class Tracker:
         self._update(listed, now)
         for file in list(self._changed):
             if not file.is_unchanged():
+                file.listed = file.listed._replace(modified_ns=0)  # the time is that of the new content
                 self._orphan(file)
                 raise Moved
-            self._changed.remove(file)
+            del self._changed[file]
         self._by_path = {checksum(file.listed.path): file for file in self._files.values() if file.is_listed}
         if self._needs_matching:
             self._match(now)
@@ -154,13 +155,13 @@ class Tracker:
             if is_modified or is_listed != file.is_listed:
                 file.changed_at, file.data_at = now, file.data_at if file.listed.size else now
                 file.has_grown |= is_modified
-                self._changed.add(file)
+                self._changed[file] = None
             self._needs_matching |= is_listed != file.is_listed or (is_modified and file.is_undecided)
             file.is_undecided &= is_unclaimed or found.path == file.listed.path
             file.listed, file.is_listed = found, is_listed
         incomplete = {}
-        for file_id in listed.keys() - self._files.keys():
-            if self._is_allowed(file_id, found := listed[file_id]):
+        for file_id, found in listed.items():
+            if file_id not in self._files and self._is_allowed(file_id, found):
                 file = LogFile(file_id, found, now, self._opened)
                 if file.is_compressed and is_recent(found) and (state := self._if_incomplete(file)):
                     incomplete[file_id] = state
@@ -189,7 +190,7 @@ class Tracker:
 
     def _drop(self, file: LogFile) -> None:
         self._files.pop(file.id).close()
-        self._changed.discard(file)
+        self._changed.pop(file, None)
 
     def _match(self, now: float) -> None:
         """Give each position without a file to the file that has its content."""
@@ -205,7 +206,8 @@ class Tracker:
             if file.copy and file not in matching.found:
                 file.copy = file.copy._replace(of=inodes.get(file.copy.of, file.copy.of))
         for found, place in matching.found.items():
-            restore(found, place._replace(of=inodes.get(place.of, place.of)), now + self._hold_s)
+            updated = place._replace(of=inodes.get(place.of, place.of), rank=matching.ranks.get(found, place.rank))
+            restore(found, updated, now + self._hold_s)
             if place in unlisted:  # it was compressed, or copied to another folder
                 self._drop(unlisted[place])
             else:
@@ -257,19 +259,24 @@ class Tracker:
                         file.log = name
                         file.home = self._origin(file)
             ranks = {file.log: file.rank for file in known}
-            logs, begun = {file.log for file in new}, {file.log: file.rank for file in known if file.position}
+            logs = {file.log for file in new}
+            begun = {file.log: file.rank for file in known if file.position and not file.is_current}
             unread = [
-                file for file in known if file.log in logs and file.is_listed and file.rank > begun.get(file.log, 0)
+                file
+                for file in known
+                if file.log in logs and file.is_listed and not file.position and file.rank > begun.get(file.log, 0)
             ]
             for found in oldest_first([*new, *unread], known):
                 found.is_new, found.rank = False, ranks.get(found.log, 0) + 1
                 ranks[found.log] = found.rank
         self.logs = {}
-        for file in sorted(
-            self._files.values(),
-            key=lambda file: (file.log, file.is_listed and file.listed.path == file.log, file.rank),
-        ):
-            self.logs.setdefault(file.log, []).append(file)
+        for file in sorted(self._files.values(), key=lambda file: (file.log, file.is_current, file.rank)):
+            files = self.logs.setdefault(file.log, [])
+            # After a truncation, a position within a header or a run of zero bytes stays with the current file, and
+            # the copy is new. The rank must keep the two in order when the current file is rotated as well.
+            if files and files[-1].rank > file.rank and any(old.has_unread and old.rank > file.rank for old in files):
+                file.rank = files[-1].rank + 1
+            files.append(file)
 
     def _origin(self, file: File) -> int:
         paths = [file.listed.link] if file.listed.link else origins(file.listed.path)

@@ -190,6 +190,11 @@ class File(ABC):
         return self.home == checksum(self.listed.path)
 
     @property
+    def is_current(self) -> bool:
+        """Whether it has the path of its log. It is then read after all other files of that log."""
+        return self.is_listed and self.listed.path == self.log
+
+    @property
     def family(self) -> int:
         return checksum(log_of(self.listed.link or self.listed.path))
 

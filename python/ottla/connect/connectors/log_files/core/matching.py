@@ -7,6 +7,7 @@ import zlib
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from functools import cached_property
+from itertools import combinations
 from typing import Final
 
 from ottla.connect.connectors.log_files.core.files import WINDOW_BYTES, Copy, File, Moved, Place, checksum, head_bytes
@@ -66,10 +67,12 @@ class Matching:
         rest = []
         for place in sorted(places, key=lambda place: "c" not in place.flags):
             file = by_inode.get(place.inode)
-            if place.extent and file and self._is_free(place, file) and self._has_stayed(place, file):
+            is_settled = place.extent or (file and "u" not in place.flags and place.stamp == file.stamp)
+            if is_settled and file and self._is_free(place, file) and self._has_stayed(place, file):
                 self._assign(place, file)
             else:
                 rest.append(place)
+        stayed = set(self.found)
         rest.sort(key=lambda place: (-place.extent, "r" in place.flags))
         for is_copy, is_own_log in ((False, True), (False, False), (True, True)):
             rest = [
@@ -77,6 +80,8 @@ class Matching:
                 for place in rest
                 if not place.extent or is_copy != ("c" in place.flags) or not self._search(place, is_own_log=is_own_log)
             ]
+        self.ranks = self._ranks(self.found.keys() - stayed)
+        """The ranks that replace those of the positions."""
         self.lost: list[Place] = []
         for place in rest:  # the inode is all that is known of an empty file
             file = None if place.extent else by_inode.get(place.inode)
@@ -84,6 +89,16 @@ class Matching:
                 self._assign(place, file)
             else:
                 self.lost.append(place)
+
+    def _ranks(self, moved: Collection[File]) -> dict[File, int]:
+        """Order two files by their names if a position fits both, because its rank then says nothing about either."""
+        ranks = {file: self.found[file].rank for file in moved if "a" in self.found[file].flags}
+        for older, newer in combinations([file for file in self._ordered if file in ranks] if ranks else [], 2):
+            first, second = self.found[older], self.found[newer]
+            is_reversed = first.log == second.log and ranks[older] > ranks[newer]
+            if is_reversed and (self._fits(first, newer) or self._fits(second, older)):
+                ranks[older], ranks[newer] = ranks[newer], ranks[older]
+        return ranks
 
     @staticmethod
     def _is_candidate(file: File) -> bool:
@@ -317,10 +332,9 @@ class Copies:
                 file.seek(0)
                 return
             is_copying = self._now < copy.due and length <= copy.limit
-            was_compressed = original.is_compressed and not file.is_listed  # the original's position went to the result
             file.seek(length)
             file.copy = copy = copy._replace(
-                is_likely=copy.is_likely and (is_copying or was_compressed or not file.listed.is_matched),
+                is_likely=copy.is_likely and (is_copying or not file.listed.is_matched),
                 due=self._now + self._hold_s if is_copying else copy.due,
             )
         elif original.fingerprint(file.position) != file.digest:
@@ -328,7 +342,8 @@ class Copies:
                 raise Moved
             file.seek(0)
             return
-        if not copy.is_likely and (self._now >= copy.due or original.is_compressed):
-            file.seek(0)
-        elif original.is_compressed:
+        # A copy that is gone was compressed, and the result has taken the position of the truncated original.
+        if original.is_compressed and (copy.is_likely or not file.is_listed):
             file.skip()
+        elif not copy.is_likely and (self._now >= copy.due or original.is_compressed):
+            file.seek(0)
