@@ -157,9 +157,13 @@ class Writer:
             self.close_old()
         self.open()
 
-    def rotate(self, step: Step) -> None:
+    def end_line(self) -> None:
         self._append(self.rest)
-        self.rest, self.rotations = b"", self.rotations + 1
+        self.rest = b""
+
+    def rotate(self, step: Step) -> None:
+        assert not self.rest
+        self.rotations += 1
         self.close_old()
         self.rotate_files(step)
         found = [content(path) for path in {path for pattern in self.rotated for path in self.root.glob(pattern)}]

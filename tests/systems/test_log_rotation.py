@@ -129,6 +129,8 @@ class Case:
                 elif event == "late":
                     writer.write_late()
                 elif event == "rotate":
+                    writer.end_line()
+                    self.disk.sync()  # a copy is never older than the lines that it has
                     self.disk.tick()
                     writer.rotate(self.step)
                 self.disk.sync()
