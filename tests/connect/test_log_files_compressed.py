@@ -109,3 +109,14 @@ def test_the_test_of_a_file_that_expands_hugely_is_bounded(tmp_path: Path, suffi
     finally:
         tracemalloc.stop()
         file.close()
+
+
+def test_a_file_that_is_first_seen_before_its_compression_and_then_renumbered(tmp_path: Path) -> None:
+    (tmp_path / "a.log").write_text("2\n")
+    (tmp_path / "a-3.log").write_text("1\n")
+    with follow(tmp_path / "a*") as source:
+        assert sorted(rest(source)) == ["1", "2"]
+    (tmp_path / "a-2.log.gz").write_bytes(compressed(b"1\n", ".gz"))
+    (tmp_path / "a-3.log").unlink()
+    with source:
+        assert rest(source) == []

@@ -17,6 +17,7 @@ from ottla.connect.connectors.log_files.core.names import (
     name_of,
     numbers,
     origins,
+    shape,
     uncompressed,
     widest_log,
 )
@@ -161,7 +162,9 @@ class Matching:
             is_foreign = (
                 owners and place.log not in owners and name_of(widest_log(file.listed.path)) != name_of(place.log)
             )
-            may_have_moved = not is_foreign and ("d" not in place.flags or file.stamp == place.stamp)
+            # `app-3.log` is a log by itself until Log4j has compressed it. It may then be renamed to `app-2.log.gz`.
+            is_renumbered = file.is_compressed and shape(file.listed.path) == shape(place.log)
+            may_have_moved = (is_renumbered or not is_foreign) and ("d" not in place.flags or file.stamp == place.stamp)
             return may_have_moved and (not is_own_log or file.inode == place.inode)
 
         def preference(file: File) -> tuple[int, ...]:
