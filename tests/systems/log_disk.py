@@ -11,6 +11,7 @@ from random import Random
 from typing import IO, Any, NamedTuple
 from unittest.mock import patch
 
+from ottla._common.platform import IS_PLAIN
 from ottla.connect.paths import open_regular
 
 START_NS = 1_700_000_000 * 10**9
@@ -34,7 +35,7 @@ class Disk:
     """
 
     def __init__(self, root: Path, seed: int) -> None:
-        self.has_generations, self.is_coarse = seed % 2 == 0, seed % 4 >= 2
+        self.has_generations, self.is_coarse = seed % 2 == 0 and not IS_PLAIN, seed % 4 >= 2
         self._root, self._device, self._random = root, root.stat().st_dev, Random(seed)
         self._now_ns, self._generations = START_NS, itertools.count(1)
         self._inodes: dict[int, Inode] = {}

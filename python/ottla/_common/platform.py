@@ -28,6 +28,7 @@ CAN_BIND_TWICE: Final = not IS_PLAIN
 
 _LOW_PRIORITY: Final = 10
 """An increment of the nice value. It leaves a thread a tenth of the share of a normal one that wants the same core."""
+_FS_IOC_GETVERSION: Final = 0x8008_7601
 _UNCACHED_BYTES_MIN: Final = 1 << 20
 _DESCRIPTORS: Final = "/dev/fd" if IS_PLAIN else "/proc/self/fd"
 _OPEN_FILE_LIMITS: Final = (1 << 20, 245_760, 122_880, 61_440, 24_576, 10_240)
@@ -54,6 +55,14 @@ def boot_id() -> str:
         return Path("/proc/sys/kernel/random/boot_id").read_text().strip()
     except OSError:
         return ""
+
+
+def inode_generation(descriptor: int) -> int:
+    """Return the number with which ext4 and XFS tell a reused inode from the old one, or 0 if there is none."""
+    if not IS_PLAIN:
+        with contextlib.suppress(OSError):
+            return int.from_bytes(fcntl.ioctl(descriptor, _FS_IOC_GETVERSION, bytes(8))[:4])
+    return 0
 
 
 def memory_bytes() -> tuple[int, int] | None:

@@ -2,15 +2,13 @@
 
 from __future__ import annotations
 
-import fcntl
 import logging
 import math
 import os
-import sys
 import time
-from contextlib import suppress
 from typing import IO, Final
 
+from ottla._common.platform import inode_generation
 from ottla.connect.connectors.log_files.core.files import WINDOW_BYTES, File, FileId, Listed, Moved, digest_of
 from ottla.connect.connectors.log_files.decompression import CORRUPT, open_stream
 from ottla.connect.paths import open_regular
@@ -19,7 +17,6 @@ log = logging.getLogger("ottla.connect.log_files")
 
 OPEN_FILES_MAX = 512
 """Beyond this number, the files that were opened first are closed."""
-_FS_IOC_GETVERSION: Final = 0x8008_7601
 _SKIP_BYTES: Final = 1 << 20
 RECENT_NS: Final = 60 * 10**9
 EXPANSION_MAX = 200
@@ -76,10 +73,7 @@ class LogFile(File):
         self._end: tuple[int, bytes, bool] | None = None
         """Of a compressed file: the length, the last bytes, and whether the stream is complete."""
         self._head = self._window = b""
-        descriptor = self.open().fileno()
-        with suppress(OSError):  # ext4 and XFS reuse an inode at once, but with another generation
-            if sys.platform == "linux":
-                self.inode ^= int.from_bytes(fcntl.ioctl(descriptor, _FS_IOC_GETVERSION, bytes(8))[:4]) << 32
+        self.inode ^= inode_generation(self.open().fileno()) << 32
 
     def open(self) -> IO[bytes]:
         if self._file is None:
