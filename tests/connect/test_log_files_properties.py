@@ -170,6 +170,10 @@ def test_a_copy_that_is_first_seen_together_with_its_log_and_then_compressed() -
     check("copytruncate compress", "", "app.log", events_of(events))
 
 
+def test_a_copy_that_was_seen_to_grow_is_read_before_the_log() -> None:
+    check("copytruncate", HEADERS[1], "*.log", events_of("step, step, restart, 20, rotate, 20"), 1)
+
+
 AMBIGUOUS = {
     "it survives a truncation": "20, rotate, poll, poll, poll, poll, 1, poll, rotate, 1, partial poll, step",
     "the truncation has the time of the later copy": "1, poll, rotate, 1, poll, poll, rotate, 1, rotate",

@@ -155,6 +155,7 @@ class Tracker:
             if is_modified or is_listed != file.is_listed:
                 file.changed_at, file.data_at = now, file.data_at if file.listed.size else now
                 file.has_grown |= is_modified
+                file.has_grown_as_copy = file.copy is not None
                 self._changed[file] = None
             self._needs_matching |= is_listed != file.is_listed or (is_modified and file.is_undecided)
             file.is_undecided &= is_unclaimed or found.path == file.listed.path

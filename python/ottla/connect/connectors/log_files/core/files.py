@@ -157,6 +157,7 @@ class File(ABC):
         is_undecided: Whether it has yet to be compared with the files that it could be a copy of.
         is_listed: False once it can be reached only through the open descriptor.
         has_grown: Whether it has been seen to change.
+        has_grown_as_copy: Whether it was a `copy` at its last change, which is then no sign of a writer.
         seen_at: The monotonic time at which it was first seen.
         changed_at: The time at which it was last seen to change.
         data_at: The time at which it was first seen with content.
@@ -167,7 +168,7 @@ class File(ABC):
         self.inode, self.home, self.rank = file_id[1], checksum(listed.path), 0
         self.is_compressed = listed.path.endswith(COMPRESSED)
         self.is_new = self.is_undecided = self.is_listed = True
-        self.is_done, self.has_grown, self.line = False, False, ""
+        self.is_done, self.has_grown, self.has_grown_as_copy, self.line = False, False, False, ""
         self.copy: Copy | None = None
         self.seen_at = self.changed_at = self.data_at = now
         self.mark(0, b"", b"")

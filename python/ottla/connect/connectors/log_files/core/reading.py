@@ -8,7 +8,8 @@ from ottla.connect.connectors.log_files.core.names import origins
 
 def is_concurrent(file: File, other: File, grace_s: float) -> bool:
     """Return whether a file is still written although `other` has had content for a while."""
-    return file.has_grown and file.changed_at > max(other.data_at, other.seen_at) + grace_s
+    is_written = file.has_grown and not file.has_grown_as_copy
+    return is_written and file.changed_at > max(other.data_at, other.seen_at) + grace_s
 
 
 def quiet_needed_s(file: File, successor: File | None, newest: File, grace_s: float, *, is_deleted: bool) -> float:
