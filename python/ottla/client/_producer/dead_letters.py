@@ -2,7 +2,7 @@
 
 A record that its topic has accepted may exceed the limits of the dead-letter topic: the limits differ, the record
 was compressed, or the error's headers are added. A dead-letter topic therefore gets a limit that hardly any record
-reaches, unless it has a `max.message.bytes` of its own.
+reaches, unless the topic sets `max.message.bytes`.
 """
 
 from __future__ import annotations
@@ -51,7 +51,7 @@ async def admit_dead_letter(network: Network, topic: str, size_bytes: int) -> bo
     """Raise the limit that a dead-letter topic inherits from the brokers, if a record of this size exceeds it.
 
     Returns:
-        Whether the limit admits the record. False if the topic has a lower limit of its own, or the client may not
+        Whether the limit admits the record. False if the topic sets a lower limit, or the client may not
         describe or alter its configuration.
     """
     configs = ConfigsClient(network)

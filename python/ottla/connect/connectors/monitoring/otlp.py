@@ -155,7 +155,7 @@ class OpenTelemetryTask(MonitoringTask[OpenTelemetryConfig]):
         try:
             response = await self.request("POST", url, write_json(request), {"Content-Type": "application/json"})
         except ServerError as error:
-            # A collector without a queue responds with 500 to most errors of its backend, whoever is at fault.
+            # A collector without a queue responds with 500 to most errors of its backend, whatever their cause.
             if _TOO_LARGE.search(str(error)):
                 raise Rejected(str(error)) from error
             if len(records) > 1:
