@@ -31,6 +31,10 @@ _DURATION = re.compile(
 )
 
 DEAD_LETTER_TOPIC: Final = "errors.deadletterqueue.topic.name"
+COPY_HEADERS: Final = "ottla.deadletterqueue.copy.headers.enable"
+ASSIGN_ALL: Final = "ottla.share.assign.all.partitions"
+RETRY_BACKOFF: Final = "ottla.share.retry.backoff.ms"
+RETRY_BACKOFF_MAX: Final = "ottla.share.retry.backoff.max.ms"
 
 
 def _share_start(value: str) -> str | None:
@@ -83,6 +87,37 @@ GROUP_KEYS: Final[Mapping[str, ConfigKey]] = by_name(
             STRING,
             "",
             "The dead-letter topic for records that this share group fails to process; empty for none.",
+        ),
+        # Kafka lacks the keys that begin with `ottla.`, so they are described only where they are set.
+        dynamic_key(
+            COPY_HEADERS,
+            BOOLEAN,
+            "false",
+            "Whether this share group's dead-letter records include the headers of the original record.",
+            internal=True,
+        ),
+        dynamic_key(
+            ASSIGN_ALL,
+            BOOLEAN,
+            "false",
+            "Whether every member of this share group is assigned all partitions of its topics.",
+            internal=True,
+        ),
+        dynamic_key(
+            RETRY_BACKOFF,
+            INT,
+            0,
+            "Minimum wait before this share group redelivers a record. It doubles with each attempt; 0 disables it.",
+            valid=at_least(0),
+            internal=True,
+        ),
+        dynamic_key(
+            RETRY_BACKOFF_MAX,
+            INT,
+            300_000,
+            f"The wait before a redelivery stops doubling at this value, or at {RETRY_BACKOFF} if that is higher.",
+            valid=at_least(0),
+            internal=True,
         ),
         _int(
             "share.assignment.interval.ms",

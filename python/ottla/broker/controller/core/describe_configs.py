@@ -272,7 +272,7 @@ class ConfigDescriber(Struct, frozen=True, kw_only=True):
     def _group_entries(self, overrides: Mapping[str, str]) -> Iterator[_Entry]:
         config = self.config
         for name, key in sorted(GROUP_KEYS.items()):
-            if key.internal:
+            if key.internal and not (name.startswith("ottla.") and name in overrides):
                 continue
             if key.synonyms:
                 settings = config.settings(BROKER_KEYS[key.synonyms[0][0]])
