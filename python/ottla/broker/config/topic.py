@@ -6,6 +6,7 @@ import re
 from collections.abc import Mapping
 from typing import Any, Final
 
+from ottla._common.queues import DELAY_TARGET, QUEUE_GROUP, QUEUE_MAX_BYTES
 from ottla._config.definition import (
     ANYTHING,
     BOOLEAN,
@@ -385,6 +386,28 @@ TOPIC_KEYS: Final[Mapping[str, ConfigKey]] = by_name(
             BOOLEAN,
             "false",
             "Whether a cluster with a bucket backs the topic up as it does its internal topics.",
+            internal=True,
+        ),
+        dynamic_key(
+            QUEUE_GROUP,
+            STRING,
+            "",
+            "Makes the topic a job queue: retention keeps the records that this share group has not finished.",
+            internal=True,
+        ),
+        dynamic_key(
+            QUEUE_MAX_BYTES,
+            LONG,
+            -1,
+            "Size of a queue's unfinished and delayed jobs at which it rejects producers. -1 means no limit.",
+            valid=at_least(-1),
+            internal=True,
+        ),
+        dynamic_key(
+            DELAY_TARGET,
+            STRING,
+            "",
+            "Makes the topic the delay topic of this queue: the broker moves each record there when it is due.",
             internal=True,
         ),
         dynamic_key(
