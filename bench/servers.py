@@ -25,6 +25,11 @@ def free_port() -> int:
         return int(probe.getsockname()[1])
 
 
+def process_cpu_seconds(pid: int) -> float:
+    """User and system time of all threads of a process so far."""
+    return time.clock_gettime(~pid << 3 | 2)  # Linux: the id of a process's CPU clock
+
+
 def wait_for_port(port: int, process: subprocess.Popen[bytes]) -> None:
     """Return once something listens. Raises RuntimeError when the process ends or the time is up."""
     deadline = time.monotonic() + START_SECONDS_MAX
@@ -110,7 +115,7 @@ class Server(ABC):
 
     def cpu_seconds(self) -> float:
         """User and system time of the broker's process so far."""
-        return time.clock_gettime(~self.process.pid << 3 | 2)  # Linux: the id of a process's CPU clock
+        return process_cpu_seconds(self.process.pid)
 
     def resident_bytes(self) -> int:
         pages = int(Path(f"/proc/{self.process.pid}/statm").read_text().split()[1])
