@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import ottla
-from ottla._protocol.versions import API_VERSIONS, CONTROLLER_APIS, ApiKey
+from ottla._protocol.versions import API_VERSIONS, CONTROLLER_APIS, OTTLA_APIS, ApiKey
 from ottla.broker.config import DEVIATIONS
 from tests.golden.deviations import DEVIATIONS as ANSWERS_THAT_DIFFER
 
@@ -32,7 +32,7 @@ def apis() -> Iterator[str]:
     yield "| key | API | Ottla | Kafka |"
     yield "|---|---|---|---|"
     for api, (low, high) in API_VERSIONS.items():
-        if api in CONTROLLER_APIS:
+        if api in CONTROLLER_APIS or api in OTTLA_APIS:
             continue
         ours = advertised.get(api)
         yield f"| {int(api)} | {name_of(api)} | {f'{ours[0]} to {ours[1]}' if ours else ''} | {low} to {high} |"

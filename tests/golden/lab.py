@@ -25,14 +25,14 @@ from ottla._protocol.messages.produce import (
     ProduceRequest,
     TopicProduceData,
 )
-from ottla._protocol.versions import API_VERSIONS, CONTROLLER_APIS, ApiKey
+from ottla._protocol.versions import API_VERSIONS, CONTROLLER_APIS, OTTLA_APIS, ApiKey
 from ottla.errors import ErrorCode
 from tests.golden.wire import CLOSED, newest, plain
 from tests.kit.wire import ClosedByBroker, Connection
 
 Answer = Any
 
-CLIENT_APIS: Final = tuple(api for api in ApiKey if api not in CONTROLLER_APIS)
+CLIENT_APIS: Final = tuple(api for api in ApiKey if api not in (*CONTROLLER_APIS, *OTTLA_APIS))
 """The APIs that a client listener serves."""
 
 

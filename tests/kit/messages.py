@@ -10,7 +10,7 @@ from typing import Any
 
 from ottla._protocol.generate import unified_field_name
 from ottla._protocol.schema import FieldShape, Side, StructShape, message_shape
-from ottla._protocol.versions import API_VERSIONS, PRODUCE_VERSION_MIN, ApiKey
+from ottla._protocol.versions import API_VERSIONS, OTTLA_APIS, PRODUCE_VERSION_MIN, ApiKey
 from ottla.errors import ErrorCode
 
 _BITS = {f"{sign}int{bits}": bits for sign in ("", "u") for bits in (8, 16, 32, 64)}
@@ -20,10 +20,11 @@ _TEXTS = ("", "a", "topic-1", "grüße", "x" * 127, "y" * 300)
 
 
 def every_version() -> list[tuple[ApiKey, int, Side]]:
-    """Every (API, version, side) that exists."""
+    """Every (API, version, side) of Kafka."""
     return [
         (api, version, side)
         for api, (low, high) in API_VERSIONS.items()
+        if api not in OTTLA_APIS
         for version in range(PRODUCE_VERSION_MIN if api is ApiKey.PRODUCE else low, high + 1)
         for side in ("request", "response")
     ]

@@ -30,7 +30,7 @@ from kio.schema.errors import ErrorCode as KioErrorCode
 
 from ottla._protocol.later_schemas import extended_class, later_class
 from ottla._protocol.schema import Side, message_name
-from ottla._protocol.versions import API_VERSIONS, PRODUCE_VERSION_MIN, ApiKey
+from ottla._protocol.versions import API_VERSIONS, OTTLA_APIS, PRODUCE_VERSION_MIN, ApiKey
 
 LINE_LENGTH_MAX = 120
 INTEGERS = {f"int{bits}": f"Int{bits}" for bits in (8, 16, 32, 64)} | {
@@ -275,7 +275,7 @@ def main() -> int:
         print(__doc__, file=sys.stderr)
         return 2
     stale = []
-    for api in API_VERSIONS:
+    for api in sorted(API_VERSIONS.keys() - OTTLA_APIS):
         path = MESSAGES_DIR / f"{api.name.lower()}.py"
         text = render(api)
         if not path.exists() or path.read_text() != text:

@@ -11,7 +11,7 @@ from typing import Final
 
 
 class ApiKey(IntEnum):
-    """The API keys of the protocol (Kafka's `ApiKeys`)."""
+    """The API keys of the protocol (Kafka's `ApiKeys`), and `OTTLA_APIS`."""
 
     PRODUCE = 0
     FETCH = 1
@@ -98,10 +98,18 @@ class ApiKey(IntEnum):
     DELETE_SHARE_GROUP_OFFSETS = 92
     STREAMS_GROUP_TOPOLOGY_DESCRIPTION_UPDATE = 93
     UNREGISTER_CONTROLLER = 94
+    CREATE_MIRROR_TOPICS = 18_000
+    APPEND_MIRROR_BATCHES = 18_001
+    ALTER_MIRROR_STATE = 18_002
+    PROMOTE_MIRROR_TOPICS = 18_003
+    DESCRIBE_MIRRORS = 18_004
 
     # Enum's hash is implemented in Python, and every request does about six lookups by its key.
     __hash__ = int.__hash__
 
+
+OTTLA_APIS: Final = tuple(api for api in ApiKey if api >= ApiKey.CREATE_MIRROR_TOPICS)
+"""The APIs that Kafka lacks, with keys far above Kafka's. Their messages are written by hand."""
 
 API_VERSIONS: Final[dict[ApiKey, tuple[int, int]]] = {
     ApiKey.PRODUCE: (0, 13),
@@ -189,6 +197,7 @@ API_VERSIONS: Final[dict[ApiKey, tuple[int, int]]] = {
     ApiKey.DELETE_SHARE_GROUP_OFFSETS: (0, 0),
     ApiKey.STREAMS_GROUP_TOPOLOGY_DESCRIPTION_UPDATE: (0, 0),
     ApiKey.UNREGISTER_CONTROLLER: (0, 0),
+    **dict.fromkeys(OTTLA_APIS, (0, 0)),
 }
 """Lowest and highest version of each API. Produce 0 to 2 are advertised but rejected (KAFKA-18659)."""
 
