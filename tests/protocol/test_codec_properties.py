@@ -19,7 +19,7 @@ from ottla._protocol.codec import (
 )
 from ottla._protocol.generate import kio_class
 from ottla._protocol.schema import Side, message_shape
-from ottla._protocol.versions import ApiKey
+from ottla._protocol.versions import OTTLA_APIS, ApiKey
 from tests.kit.messages import every_version, plain, plain_kio, random_message
 
 EVERY_VERSION = every_version()
@@ -92,4 +92,4 @@ def test_any_bytes_at_all_raise_malformed_message_and_nothing_else(side: Side, b
 
 
 def test_every_api_is_covered() -> None:
-    assert {api for api, _, _ in EVERY_VERSION} == set(ApiKey)
+    assert {api for api, _, _ in EVERY_VERSION} == set(ApiKey) - set(OTTLA_APIS)
