@@ -20,6 +20,8 @@ DELAY_PARTITIONS: Final = 23
 DELAY_MS_MAX: Final = 30 * 86_400_000
 DUE_HEADER: Final = "ottla.delay.due"
 """The header in which a record of a delay topic has its due time."""
+COPIED_HEADERS: Final = "__dlq.errors.ottla.copied.headers"
+"""The last header of a dead letter that has the record's key, value and headers: how many of the first are those."""
 
 
 def delay_topic(queue: str) -> str:

@@ -230,7 +230,27 @@ _LOG_DIRS_RESPONSE: Final = {
     "DescribeLogDirsPartition": _append(remote=_custom_field(0, _struct(_REMOTE_PARTITION, is_array=True)[0], ())),
     "DescribeLogDirsResponse": _append(bucket=_custom_field(0, _struct(_BUCKET_USE, is_array=True)[0], ())),
 }
+_SHARE_DELIVERIES: Final = _make_class(
+    "ShareDeliveries",
+    {
+        "waiting": _field("int64"),
+        "acquired": _field("int64"),
+        "in_backoff": _field("int64"),
+        "awaiting_dead_letter": _field("int64"),
+        "dead_letter_error": _field("string"),
+        "discarded": _field("int64"),
+        "last_discard_age_ms": _field("int64"),
+        "oldest_age_ms": _field("int64"),
+        "is_paused": _field("bool"),
+    },
+)
+_INCLUDE_DELIVERIES: Final = _append(include_deliveries=_custom_field(0, bool, False, kafka_type="bool"))
+_DELIVERIES: Final = _append(deliveries=_custom_field(0, _struct(_SHARE_DELIVERIES, is_array=True)[0], ()))
 _EXTENDED: Final[Mapping[tuple[ApiKey, int, Side], Mapping[str, Change]]] = {
+    (ApiKey.DESCRIBE_SHARE_GROUP_OFFSETS, 1, "request"): {"DescribeShareGroupOffsetsRequest": _INCLUDE_DELIVERIES},
+    (ApiKey.DESCRIBE_SHARE_GROUP_OFFSETS, 1, "response"): {"DescribeShareGroupOffsetsResponsePartition": _DELIVERIES},
+    (ApiKey.READ_SHARE_GROUP_STATE_SUMMARY, 1, "request"): {"ReadShareGroupStateSummaryRequest": _INCLUDE_DELIVERIES},
+    (ApiKey.READ_SHARE_GROUP_STATE_SUMMARY, 1, "response"): {"PartitionResult": _DELIVERIES},
     **{(ApiKey.DESCRIBE_LOG_DIRS, version, "request"): _LOG_DIRS_REQUEST for version in (4, 5)},
     **{(ApiKey.DESCRIBE_LOG_DIRS, version, "response"): _LOG_DIRS_RESPONSE for version in (4, 5)},
     (ApiKey.DESCRIBE_GROUPS, 6, "request"): {

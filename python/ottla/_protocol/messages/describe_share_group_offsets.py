@@ -23,6 +23,19 @@ class DescribeShareGroupOffsetsRequestGroup(Struct, frozen=True, kw_only=True):
 
 class DescribeShareGroupOffsetsRequest(Struct, frozen=True, kw_only=True):
     groups: tuple[DescribeShareGroupOffsetsRequestGroup, ...] = ()
+    include_deliveries: Annotated[bool, Wire(tag=20000, since=1)] = False
+
+
+class ShareDeliveries(Struct, frozen=True, kw_only=True):
+    waiting: Int64 = 0
+    acquired: Int64 = 0
+    in_backoff: Int64 = 0
+    awaiting_dead_letter: Int64 = 0
+    dead_letter_error: str = ""
+    discarded: Int64 = 0
+    last_discard_age_ms: Int64 = 0
+    oldest_age_ms: Int64 = 0
+    is_paused: bool = False
 
 
 class DescribeShareGroupOffsetsResponsePartition(Struct, frozen=True, kw_only=True):
@@ -32,6 +45,7 @@ class DescribeShareGroupOffsetsResponsePartition(Struct, frozen=True, kw_only=Tr
     lag: Annotated[Int64, Wire(since=1)] = -1
     error_code: ErrorCode = ErrorCode.NONE
     error_message: str | None = None
+    deliveries: Annotated[tuple[ShareDeliveries, ...], Wire(tag=20000, since=1)] = ()
 
 
 class DescribeShareGroupOffsetsResponseTopic(Struct, frozen=True, kw_only=True):

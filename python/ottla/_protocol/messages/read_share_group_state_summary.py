@@ -24,6 +24,19 @@ class ReadStateSummaryData(Struct, frozen=True, kw_only=True):
 class ReadShareGroupStateSummaryRequest(Struct, frozen=True, kw_only=True):
     group_id: str = ""
     topics: tuple[ReadStateSummaryData, ...] = ()
+    include_deliveries: Annotated[bool, Wire(tag=20000, since=1)] = False
+
+
+class ShareDeliveries(Struct, frozen=True, kw_only=True):
+    waiting: Int64 = 0
+    acquired: Int64 = 0
+    in_backoff: Int64 = 0
+    awaiting_dead_letter: Int64 = 0
+    dead_letter_error: str = ""
+    discarded: Int64 = 0
+    last_discard_age_ms: Int64 = 0
+    oldest_age_ms: Int64 = 0
+    is_paused: bool = False
 
 
 class PartitionResult(Struct, frozen=True, kw_only=True):
@@ -34,6 +47,7 @@ class PartitionResult(Struct, frozen=True, kw_only=True):
     leader_epoch: Int32 = 0
     start_offset: Int64 = 0
     delivery_complete_count: Annotated[Int32, Wire(since=1)] = -1
+    deliveries: Annotated[tuple[ShareDeliveries, ...], Wire(tag=20000, since=1)] = ()
 
 
 class ReadStateSummaryResult(Struct, frozen=True, kw_only=True):
