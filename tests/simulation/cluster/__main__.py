@@ -35,6 +35,7 @@ def main() -> NoReturn:
     parser.add_argument("--condition", help="begin every run with this function of conditions.py")
     parser.add_argument("--storage", choices=("tiered", "diskless"), help="of all topics, in a faulty object store")
     parser.add_argument("--operators", action="store_true", help="restore clusters, and turn tiering on and off")
+    parser.add_argument("--queues", action="store_true", help="run a job queue instead of the other loads")
     parser.add_argument("--until-failure", action="store_true")
     options = parser.parse_args()
     if not hasattr(ctypes.CDLL(None), "sim_random"):
@@ -48,7 +49,7 @@ def main() -> NoReturn:
         if status := os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]):
             failures += 1
             more = f" --bug {options.bug}" * bool(options.bug) + " --harsh" * options.harsh
-            more += " --operators" * options.operators
+            more += " --operators" * options.operators + " --queues" * options.queues
             more += f" --condition {options.condition}" * bool(options.condition)
             more += f" --storage {options.storage}" * bool(options.storage)
             print(
@@ -87,6 +88,7 @@ def _live(seed: int, options: argparse.Namespace) -> NoReturn:
 
     from tests.simulation.cluster import bugs
     from tests.simulation.cluster.operators.world import OperatedWorld
+    from tests.simulation.cluster.queues import QueueWorld
     from tests.simulation.cluster.world import World
 
     def end(failure: str | None) -> NoReturn:
@@ -100,12 +102,12 @@ def _live(seed: int, options: argparse.Namespace) -> NoReturn:
     resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
     # With an injected bug, run no random scenario from `conditions`: it could time out before the bug loses any record.
     bug, storage, is_verbose = options.bug, options.storage, options.count is None
-    condition = options.condition or ("" if bug or storage else None)
+    condition = options.condition or ("" if bug or storage or options.queues else None)
     world: Any
     if options.operators:
         world = OperatedWorld(seed, Path(f"data{seed}"), is_verbose=is_verbose, end=end)
     else:
-        world = World(
+        world = (QueueWorld if options.queues else World)(
             seed,
             Path("data"),
             is_harsh=options.harsh,

@@ -126,6 +126,12 @@ class Client:
             pause_s = min(pause_s + 0.05, 0.4)
             await trio.sleep(pause_s)
 
+    def disconnect(self) -> None:
+        """Close all connections, as the death of the process does."""
+        for peer in self._peers.values():
+            if peer.connection is not None:
+                peer.connection.close("the client has died")
+
     def remember(self, target: Target, node_id: int) -> None:
         self._targets[target] = node_id
 
@@ -199,13 +205,21 @@ class Client:
         response = await self.ask(target, ApiKey.INIT_PRODUCER_ID, 4, request)
         self._producer_id, self._epoch, self._sequences = response.producer_id, response.producer_epoch, {}
 
-    async def produce(self, at: At, values: Sequence[str], *, keys: Sequence[str] = (), deletes: bool = False) -> int:
+    async def produce(
+        self,
+        at: At,
+        values: Sequence[str],
+        *,
+        keys: Sequence[str] = (),
+        deletes: bool = False,
+        headers: Sequence[tuple[str, bytes | None]] = (),
+    ) -> int:
         """Write records, or with `deletes` tombstones, and return the offset. Without `keys`, keys equal values."""
         sequence = self._sequences.get(at, 0)
         self._sequences[at] = sequence + len(values)
         batch = build_batch(
             [
-                (key.encode(), None if deletes else value.encode(), wall_ms(), ())
+                (key.encode(), None if deletes else value.encode(), wall_ms(), headers)
                 for key, value in zip(keys or values, values, strict=True)
             ],
             producer_id=self._producer_id,

@@ -6,7 +6,7 @@ import hashlib
 import itertools
 import logging
 import traceback
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable, Sequence
 from pathlib import Path
 from random import Random
 from time import monotonic
@@ -29,8 +29,9 @@ from tests.simulation.cluster.offset_committer import commit_offsets
 from tests.simulation.cluster.share_consumer import take
 from tests.simulation.cluster.troubles import DISK_FAULTS, FAULTS, OPERATIONS, RARE_FAULTS, elect_uncleanly
 
+Fault = Callable[["World", Node, float], None]
+
 DURATIONS_S: Final = (0.2, 1, 3, 5)
-TROUBLES: Final = (2, 3, 4, 6, 10)
 LOADS: Final = ("transactional", "copied", "taken")
 """Optional workloads in addition to idempotent producers and a consumer: transactions, a copier, a share group."""
 CONDITION_SHARE: Final = 0.2
@@ -67,6 +68,9 @@ COMPACTING: Final = {
 
 class World(logging.Handler):
     """`digest` is a hash of every byte that crossed the network, and of when it did."""
+
+    operations: Sequence[Callable[[Client], Awaitable[None]]] = OPERATIONS
+    trouble_counts: Sequence[int] = (2, 3, 4, 6, 10)
 
     def __init__(
         self,
@@ -183,10 +187,13 @@ class World(logging.Handler):
                 self.fail(error)
             self._end(None)
 
-    async def _live(self) -> None:
+    def _start_nodes(self) -> None:
         for node in self.nodes:
             self.loop.after(self.random.uniform(0, 0.3), node.start)
         self._deadline("the cluster does not start", lambda: bool(self.checks.committed))
+
+    async def _live(self) -> None:
+        self._start_nodes()
         await Client(self, "admin").run(self._create_topics)
         async with trio.open_nursery() as readers:
             readers.start_soon(Client(self, "reader").run, clients.read)
@@ -218,12 +225,13 @@ class World(logging.Handler):
     def _deadline(self, otherwise: str, holds: Callable[[], bool]) -> None:
         self.loop.after(HEALING_S, lambda: self.checks.expect(holds(), otherwise))
 
-    async def _write_through_trouble(self) -> None:
-        random = self.random
+    def _draw_faults(self) -> list[Fault]:
         # Choosing from a small set makes the same faults repeat.
-        faults = random.sample(FAULTS, random.choice((4, 8, len(FAULTS))))
-        faults += DISK_FAULTS * self._is_harsh
-        faults += store.STORE_FAULTS * bool(self.storage)
+        faults = self.random.sample(FAULTS, self.random.choice((4, 8, len(FAULTS))))
+        return [*faults, *DISK_FAULTS * self._is_harsh, *store.STORE_FAULTS * bool(self.storage)]
+
+    async def _write_through_trouble(self) -> None:
+        random, faults = self.random, self._draw_faults()
         async with trio.open_nursery() as writers:
             for partition in range(PARTITIONS):
                 writers.start_soon(Client(self, f"writer{partition}").run, clients.write, partition)
@@ -234,27 +242,35 @@ class World(logging.Handler):
             await trio.sleep(random.uniform(0, 1))
             if self._condition is not None:
                 await Client(self, "witness").run(self._live_through, self._condition)
-            self.network.is_calm = False
-            count = random.choice(TROUBLES) + 6 * self._is_harsh
-            # Halve the faults after an extra scenario, so that all runs take about equally long.
-            for _ in range(count if self._condition is None else count // 2):
-                running = [node for node in self.nodes if node.process is not None]
-                if random.random() < 0.2 or not running:
-                    operation = random.choice(OPERATIONS)
-                    self.tell("TROUBLE", operation.__name__)
-                    writers.start_soon(Client(self, "admin").run, operation)
-                else:
-                    fault, node, duration_s = random.choice(faults), random.choice(running), random.choice(DURATIONS_S)
+            await self._cause_trouble(writers, faults)
+
+    async def _cause_trouble(self, nursery: trio.Nursery, faults: Sequence[Fault]) -> None:
+        """Inject faults and start operations, and then let the cluster heal."""
+        random = self.random
+        self.network.is_calm = False
+        count = random.choice(self.trouble_counts) + 6 * self._is_harsh
+        # Halve the faults after an extra scenario, so that all runs take about equally long.
+        for _ in range(count if self._condition is None else count // 2):
+            running = [node for node in self.nodes if node.process is not None]
+            if random.random() < 0.2 or not running:
+                operation = random.choice(self.operations)
+                self.tell("TROUBLE", operation.__name__)
+                nursery.start_soon(Client(self, "admin").run, operation)
+            else:
+                fault, node, duration_s = random.choice(faults), random.choice(running), random.choice(DURATIONS_S)
+                self.tell("TROUBLE", fault.__name__, node.host, duration_s)
+                fault(self, node, duration_s)
+                if self.conditions.random() < RARE_FAULT_SHARE:
+                    fault, node = self.conditions.choice(RARE_FAULTS), self.conditions.choice(self.brokers)
                     self.tell("TROUBLE", fault.__name__, node.host, duration_s)
                     fault(self, node, duration_s)
-                    if self.conditions.random() < RARE_FAULT_SHARE:
-                        fault, node = self.conditions.choice(RARE_FAULTS), self.conditions.choice(self.brokers)
-                        self.tell("TROUBLE", fault.__name__, node.host, duration_s)
-                        fault(self, node, duration_s)
-                await trio.sleep(random.choice((0, 0.01, 0.1, 0.5, 1, 2, 3)))
-            self.tell("healing")
-            self.network.is_calm, self.is_writing = True, False
-            self._deadline("no progress after healing", lambda: False)
+            await trio.sleep(random.choice((0, 0.01, 0.1, 0.5, 1, 2, 3)))
+        self.tell("healing")
+        self.network.is_calm, self.is_writing = True, False
+        self.loop.after(HEALING_S, lambda: self.checks.expect(False, self._stalled()))
+
+    def _stalled(self) -> str:
+        return "no progress after healing"
 
     async def _judge(self, client: Client) -> None:
         """Check that every replica gets in sync and serves what the clients observed."""
