@@ -217,7 +217,9 @@ class ConfigDescriber(Struct, frozen=True, kw_only=True):
 
     def _topic_entries(self, overrides: Mapping[str, str]) -> Iterator[_Entry]:
         config = self.config
-        for key in (*DESCRIBED_TOPIC_KEYS, *([TOPIC_KEYS[DISKLESS]] if DISKLESS in overrides else ())):
+        # Kafka lacks these keys, so they are described only where they are set.
+        own = sorted(name for name in overrides if name == DISKLESS or name.startswith("ottla."))
+        for key in (*DESCRIBED_TOPIC_KEYS, *(TOPIC_KEYS[name] for name in own if name in TOPIC_KEYS)):
             value, _ = topic_setting(key, overrides, config)
             settings = []
             if key.name in overrides:
