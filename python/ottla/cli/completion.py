@@ -29,6 +29,11 @@ def complete_groups(context: typer.Context, incomplete: str) -> list[str]:
     return _known(context, incomplete, names)
 
 
+def complete_queues(context: typer.Context, incomplete: str) -> list[str]:
+    """Return the queue names with this prefix."""
+    return _known(context, incomplete, lambda admin: admin.queues.list_queues())
+
+
 def complete_transactional_ids(context: typer.Context, incomplete: str) -> list[str]:
     """Return the transactional IDs with this prefix."""
 

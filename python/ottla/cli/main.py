@@ -25,6 +25,7 @@ COMMANDS: Final = {
     "consume": "Read records, alone or as a member of a group.",
     "sql": "Query topics with SQL, and print a table, JSON, CSV or Parquet.",
     "groups": "List and describe groups, reset and delete their offsets.",
+    "queues": "Create and inspect job queues, and retry dead jobs.",
     "transactions": "Show transactions, and find and abort hanging ones.",
     "configs": "Show and change configurations of topics, brokers and groups.",
     "acls": "List, add and remove ACLs.",

@@ -20,6 +20,7 @@ __all__ = [
     "QuorumReplica", "Reassignment", "RecordMetadata", "RecordSlice", "ReplicaLogDir", "ReplicasClient",
     "RequestStatistics", "ResourceType", "Retry", "SecuritySettings", "ShareConsumer", "TokensClient", "TopicPartition",
     "TopicView", "TopicsClient", "Transaction", "TransactionDescription", "TransactionListing", "TransactionsClient",
+    "JobCounts", "QueueDescription", "QueuesClient", "Redriven",
 ]  # fmt: skip
 
 if TYPE_CHECKING:
@@ -33,6 +34,9 @@ if TYPE_CHECKING:
     from ottla.client._admin.group_descriptions import GroupDescription, GroupMember
     from ottla.client._admin.groups import GroupListing, GroupsClient, PartitionLag
     from ottla.client._admin.offsets import EARLIEST, LATEST, MAX_TIMESTAMP, ListedOffset, OffsetsClient
+    from ottla.client._admin.queue_descriptions import JobCounts, QueueDescription
+    from ottla.client._admin.queues import QueuesClient
+    from ottla.client._admin.redrive import Redriven
     from ottla.client._admin.replicas import Reassignment, ReplicaLogDir, ReplicasClient
     from ottla.client._admin.tokens import DelegationToken, TokensClient
     from ottla.client._admin.topics import CreatedTopic, NewTopic, TopicsClient
@@ -69,6 +73,9 @@ else:
             "ottla.client._admin.group_descriptions": "GroupDescription GroupMember",
             "ottla.client._admin.groups": "GroupListing GroupsClient PartitionLag",
             "ottla.client._admin.offsets": "EARLIEST LATEST MAX_TIMESTAMP ListedOffset OffsetsClient",
+            "ottla.client._admin.queue_descriptions": "JobCounts QueueDescription",
+            "ottla.client._admin.queues": "QueuesClient",
+            "ottla.client._admin.redrive": "Redriven",
             "ottla.client._admin.replicas": "Reassignment ReplicaLogDir ReplicasClient",
             "ottla.client._admin.tokens": "DelegationToken TokensClient",
             "ottla.client._admin.topics": "CreatedTopic NewTopic TopicsClient",

@@ -31,6 +31,7 @@ from ottla.client._admin.cluster import ClusterClient
 from ottla.client._admin.configs import ConfigsClient
 from ottla.client._admin.groups import GroupsClient
 from ottla.client._admin.offsets import OffsetsClient
+from ottla.client._admin.queues import QueuesClient
 from ottla.client._admin.replicas import ReplicasClient
 from ottla.client._admin.tokens import TokensClient
 from ottla.client._admin.topics import TopicsClient
@@ -49,8 +50,8 @@ from ottla.client._records import Headers, K, ProducerRecord, RecordMetadata, V
 from ottla.errors import KafkaError
 
 __all__ = [
-    "Access", "Admin", "Cluster", "Configs", "Consumer", "Deliveries", "Groups", "Offsets", "Producer", "Replicas",
-    "ShareConsumer", "Tokens", "Topics", "Transactions",
+    "Access", "Admin", "Cluster", "Configs", "Consumer", "Deliveries", "Groups", "Offsets", "Producer", "Queues",
+    "Replicas", "ShareConsumer", "Tokens", "Topics", "Transactions",
 ]  # fmt: skip
 
 Core = TypeVar("Core")
@@ -390,6 +391,7 @@ class Groups(_Blocking[GroupsClient]):
     list_groups = _blocking(GroupsClient.list_groups)
     describe = _blocking(GroupsClient.describe)
     lag = _blocking(GroupsClient.lag)
+    job_counts = _blocking(GroupsClient.job_counts)
     set_offsets = _blocking(GroupsClient.set_offsets)
     delete_offsets = _blocking(GroupsClient.delete_offsets)
     share_offsets = _blocking(GroupsClient.share_offsets)
@@ -397,6 +399,17 @@ class Groups(_Blocking[GroupsClient]):
     set_share_offsets = _blocking(GroupsClient.set_share_offsets)
     remove_members = _blocking(GroupsClient.remove_members)
     delete = _blocking(GroupsClient.delete)
+
+
+class Queues(_Blocking[QueuesClient]):
+    """The blocking version of `ottla.client.QueuesClient`."""
+
+    create = _blocking(QueuesClient.create)
+    list_queues = _blocking(QueuesClient.list_queues)
+    among = _blocking(QueuesClient.among)
+    describe = _blocking(QueuesClient.describe)
+    redrive = _blocking(QueuesClient.redrive)
+    delete = _blocking(QueuesClient.delete)
 
 
 class Transactions(_Blocking[TransactionsClient]):
@@ -466,6 +479,7 @@ class Admin(_Client[_admin.Admin]):
         self.configs: Configs = Configs(self._core.configs)
         self.offsets: Offsets = Offsets(self._core.offsets)
         self.groups: Groups = Groups(self._core.groups)
+        self.queues: Queues = Queues(self._core.queues)
         self.transactions: Transactions = Transactions(self._core.transactions)
         self.access: Access = Access(self._core.access)
         self.cluster: Cluster = Cluster(self._core.cluster)

@@ -18,6 +18,9 @@ from ottla.client._admin.configs import AlterOperation, ConfigEntry, ResourceTyp
 from ottla.client._admin.group_descriptions import GroupDescription
 from ottla.client._admin.groups import GroupListing, PartitionLag
 from ottla.client._admin.offsets import ListedOffset
+from ottla.client._admin.queue_descriptions import JobCounts, QueueDescription
+from ottla.client._admin.queues import BACKOFF_MS, MAX_BACKOFF_MS
+from ottla.client._admin.redrive import Redriven
 from ottla.client._admin.replicas import Errors, Reassignment, ReplicaLogDir
 from ottla.client._admin.tokens import DelegationToken
 from ottla.client._admin.topics import CreatedTopic, NewTopic
@@ -43,6 +46,7 @@ __all__ = [
     "Groups",
     "Offsets",
     "Producer",
+    "Queues",
     "Replicas",
     "ShareConsumer",
     "Tokens",
@@ -896,6 +900,15 @@ class Groups:
         Raises:
             KafkaError: The offsets could not be read.
         """
+    def job_counts(self, group_id: str, partitions: Collection[TopicPartition]) -> JobCounts | None:
+        """Count a share group's unfinished records in these partitions, by state.
+
+        Returns:
+            The sums, or `None` if a leader did not respond or the brokers are not Ottla's.
+
+        Raises:
+            KafkaError: The coordinator rejected the request.
+        """
     def set_offsets(self, group_id: str, offsets: Mapping[TopicPartition, OffsetAndMetadata | int]) -> None:
         """Overwrite the committed offsets of an empty group (OffsetCommit).
 
@@ -941,6 +954,92 @@ class Groups:
 
         Raises:
             KafkaError: `NON_EMPTY_GROUP` or `GROUP_ID_NOT_FOUND`.
+        """
+
+class Queues:
+    """The blocking version of `ottla.client.QueuesClient`."""
+    def create(
+        self,
+        name: str,
+        *,
+        partitions: int = 1,
+        replication_factor: int | None = None,
+        max_attempts: int | None = None,
+        backoff_ms: int = BACKOFF_MS,
+        max_backoff_ms: int = MAX_BACKOFF_MS,
+        lock_duration_ms: int | None = None,
+        max_bytes: int | None = None,
+        if_not_exists: bool = False,
+        convert: bool = False,
+    ) -> bool:
+        """Create a queue. If this is interrupted, calling it again completes the queue.
+
+        Args:
+            name: The name of the queue, of its topic and of its share group.
+            partitions: Any number of workers share one partition. More partitions spread the load over brokers.
+            replication_factor: By default 3, or the number of brokers if that is lower.
+            max_attempts: The number of deliveries after which a job becomes a dead letter. The brokers' default is 5.
+            backoff_ms: The wait before a job's second attempt. It doubles with each attempt, and has jitter.
+            max_backoff_ms: The value at which the wait stops doubling.
+            lock_duration_ms: The time after which the jobs of a dead worker are redelivered. The brokers' default is
+                30 s. A live worker renews its locks, so this does not limit how long a job may run.
+            max_bytes: The size of unfinished and delayed jobs at which the queue rejects producers. -1 means no limit.
+            if_not_exists: Leave an existing queue as it is, instead of raising. That needs only `Describe` on it.
+            convert: Turn an existing topic of this name into the queue. Its records become jobs.
+
+        Returns:
+            Whether the queue was created.
+
+        Raises:
+            KafkaError: `TOPIC_ALREADY_EXISTS` if the queue exists, or a topic or another type of group has one of its
+                names. `INVALID_CONFIG` if a value is out of the brokers' bounds, or the brokers have no queues.
+        """
+    def list_queues(self) -> list[str]:
+        """Return the sorted names of the queues whose topics and settings this client may describe.
+
+        Raises:
+            ConnectionLost: No broker responded.
+        """
+    def among(self, topics: Collection[str]) -> list[str]:
+        """Like `list_queues`, given the names of all topics. Only those with a delay or dead-letter topic are checked.
+
+        Raises:
+            ConnectionLost: No broker responded.
+        """
+    def describe(self, name: str, *, timeout_ms: int = 10000) -> QueueDescription:
+        """Count a queue's jobs. The figures are read one after another, so a job that moves may count twice.
+
+        Args:
+            name: The queue.
+            timeout_ms: How long to wait for the figures. Those that are missing then are `None`.
+
+        Returns:
+            The figures that could be read, and the errors of the others.
+
+        Raises:
+            KafkaError: `UNKNOWN_TOPIC_OR_PARTITION` or `INVALID_TOPIC_EXCEPTION` if there is no such queue.
+        """
+    def redrive(self, name: str, *, only: tuple[int, int] | None = None) -> Redriven:
+        """Move a queue's dead letters back into it, with their keys, values and headers, for a new round of attempts.
+
+        It moves the letters that exist when it starts. They are written in transactions with the progress, so an
+        interrupted call can be repeated and moves each letter once. Other groups that read the topic see them too.
+
+        Args:
+            name: The queue.
+            only: The partition and the offset of one dead letter, to move only that.
+
+        Returns:
+            How many letters were moved, and which could not be.
+
+        Raises:
+            KafkaError: There is no such queue or letter, the queue is full, or another redrive has taken over.
+        """
+    def delete(self, name: str) -> None:
+        """Delete a queue with its waiting, delayed and dead jobs. Its group is deleted unless it has members.
+
+        Raises:
+            KafkaError: There is no such queue, or a topic could not be deleted.
         """
 
 class Transactions:
@@ -1204,6 +1303,7 @@ class Admin:
     configs: Configs
     offsets: Offsets
     groups: Groups
+    queues: Queues
     transactions: Transactions
     access: Access
     replicas: Replicas

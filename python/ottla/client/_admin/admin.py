@@ -22,6 +22,7 @@ if TYPE_CHECKING:
     from ottla.client._admin.configs import ConfigsClient
     from ottla.client._admin.groups import GroupsClient
     from ottla.client._admin.offsets import OffsetsClient
+    from ottla.client._admin.queues import QueuesClient
     from ottla.client._admin.replicas import ReplicasClient
     from ottla.client._admin.tokens import TokensClient
     from ottla.client._admin.topics import TopicsClient
@@ -54,7 +55,7 @@ class LogDirDescription:
 
 
 class Admin(Client):
-    """Manages topics, configurations, groups, transactions, access control and the cluster.
+    """Manages topics, configurations, groups, queues, transactions, access control and the cluster.
 
     Use it as `async with Admin("localhost:9092") as admin: await admin.topics.list_topics()`. Every request can raise
     `ConnectionLost` if no broker responds, and `AuthorizationError` if an ACL denies it.
@@ -109,6 +110,13 @@ class Admin(Client):
         from ottla.client._admin.groups import GroupsClient
 
         return GroupsClient(self.network, self.offsets)
+
+    @cached_property
+    def queues(self) -> QueuesClient:
+        """Job queues."""
+        from ottla.client._admin.queues import QueuesClient
+
+        return QueuesClient(self)
 
     @cached_property
     def transactions(self) -> TransactionsClient:

@@ -33,6 +33,7 @@ from ottla._protocol.versions import ApiKey
 from ottla.client._admin.coordinators import all_coordinators
 from ottla.client._admin.group_descriptions import SHARE, STREAMS, GroupDescription, GroupMember, describe_group
 from ottla.client._admin.offsets import EARLIEST, LATEST, OffsetsClient
+from ottla.client._admin.queue_descriptions import JobCounts, job_counts
 from ottla.client._names import checked_offsets, topic_names
 from ottla.client._network.network import Network
 from ottla.client._records import OffsetAndMetadata
@@ -183,6 +184,17 @@ class GroupsClient:
         ends = await self._offsets.list_offsets(dict.fromkeys(begun, LATEST))
         done = {at: ends[at].offset - p.start_offset - p.lag for at, p in begun.items() if p.lag >= 0}
         return {at: p.start_offset for at, p in begun.items()}, done
+
+    async def job_counts(self, group_id: str, partitions: Collection[TopicPartition]) -> JobCounts | None:
+        """Count a share group's unfinished records in these partitions, by state.
+
+        Returns:
+            The sums, or `None` if a leader did not respond or the brokers are not Ottla's.
+
+        Raises:
+            KafkaError: The coordinator rejected the request.
+        """
+        return await job_counts(self._network, group_id, partitions)
 
     async def set_offsets(self, group_id: str, offsets: Mapping[TopicPartition, OffsetAndMetadata | int]) -> None:
         """Overwrite the committed offsets of an empty group (OffsetCommit).

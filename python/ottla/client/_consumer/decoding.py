@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import traceback
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any, Literal
 
 from ottla._common.extras import MissingExtra
@@ -110,12 +110,13 @@ class Decoder:
             await self._producer._close(has_failed=True)
 
 
-def dead_letter_producer(client: Client) -> Producer:
+def dead_letter_producer(client: Client, settings: Mapping[str, str] | None = None) -> Producer:
     """Create a producer with the brokers and credentials of `client`."""
     from ottla.client._producer.producer import Producer
 
     servers = ",".join(f"[{host}]:{port}" for host, port in client._servers)
-    producer = Producer({"bootstrap.servers": servers, **DEAD_LETTER_PRODUCER}, client_id=client._client_id)
+    settings = {"bootstrap.servers": servers, **DEAD_LETTER_PRODUCER, **(settings or {})}
+    producer = Producer(settings, client_id=client._client_id)
     producer._security = client._security
     return producer
 

@@ -1,0 +1,169 @@
+"""The state of a job queue, from its share group, its delay topic and its dead-letter topic."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Collection, Mapping
+from dataclasses import dataclass, field, replace
+from typing import TYPE_CHECKING, Any
+
+import anyio
+
+from ottla._common import queues
+from ottla._common.topic_partition import TopicPartition
+from ottla._protocol.messages.describe_share_group_offsets import (
+    DescribeShareGroupOffsetsRequest,
+    DescribeShareGroupOffsetsRequestGroup,
+    DescribeShareGroupOffsetsRequestTopic,
+    ShareDeliveries,
+)
+from ottla._protocol.versions import ApiKey
+from ottla.client._admin.offsets import EARLIEST, LATEST
+from ottla.client._admin.redrive import dead_ranges
+from ottla.client._results import check
+from ottla.errors import ErrorCode, KafkaError
+
+if TYPE_CHECKING:
+    from ottla.client._admin.admin import Admin
+    from ottla.client._network.network import Network
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class JobCounts:
+    """The unfinished records of a share group. Markers and aborted records count until the group reaches them.
+
+    Attributes:
+        waiting: Records that a worker could take now.
+        running: Records that workers hold.
+        retrying: Records that have failed, and wait for their next attempt.
+        dying: Records that are finished with, except that their dead letters are not written yet.
+        dead_letter_error: Why writing those fails, or `""`.
+        discarded: Records that failed for good while the group had no dead-letter topic. A new leader counts from 0.
+        last_discard_age_ms: The time since the last of those, or `None`.
+        oldest_age_ms: The age of the oldest unfinished record, or `None` if there is none.
+        is_paused: Whether a partition delivers no new records, because `share.partition.max.record.locks` have been
+            started and are not finished.
+    """
+
+    waiting: int
+    running: int
+    retrying: int
+    dying: int
+    dead_letter_error: str
+    discarded: int
+    last_discard_age_ms: int | None
+    oldest_age_ms: int | None
+    is_paused: bool
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class QueueDescription:
+    """A job queue. A figure is `None` if it could not be read, and `errors` then says why.
+
+    Attributes:
+        name: The name of the queue and of its topic.
+        group_id: The share group of its workers.
+        partitions: The number of partitions.
+        max_bytes: The size at which it rejects producers, or `None` if there is no limit.
+        used_bytes: The size of its unfinished and delayed jobs.
+        jobs: The jobs that are due and unfinished.
+        delayed: The number of jobs that are not due yet.
+        dead: The number of dead letters that have not been redriven.
+        workers: The number of members of the group.
+        errors: By figure, why it could not be read.
+    """
+
+    name: str
+    group_id: str
+    partitions: int
+    max_bytes: int | None
+    used_bytes: int | None = None
+    jobs: JobCounts | None = None
+    delayed: int | None = None
+    dead: int | None = None
+    workers: int | None = None
+    errors: Mapping[str, str] = field(default_factory=dict)
+
+
+async def job_counts(network: Network, group_id: str, partitions: Collection[TopicPartition]) -> JobCounts | None:
+    """See `GroupsClient.job_counts`."""
+    indexes: dict[str, list[int]] = {}
+    for topic, index in partitions:
+        indexes.setdefault(topic, []).append(index)
+    topics = (DescribeShareGroupOffsetsRequestTopic(topic_name=t, partitions=tuple(i)) for t, i in indexes.items())
+    group = DescribeShareGroupOffsetsRequestGroup(group_id=group_id, topics=tuple(topics))
+    request = DescribeShareGroupOffsetsRequest(groups=(group,), include_deliveries=True)
+
+    async def once() -> list[ShareDeliveries]:
+        response = await network.send_to_coordinator(group_id, ApiKey.DESCRIBE_SHARE_GROUP_OFFSETS, request)
+        (described,) = response.groups
+        if described.error_code.retriable:
+            network.invalidate_coordinator(group_id)
+        check(described, f"group {group_id!r}")
+        found: list[ShareDeliveries] = []
+        for topic in described.topics:
+            for row in topic.partitions:
+                check(row, f"group {group_id!r} in {topic.topic_name}-{row.partition_index}")
+                found += row.deliveries
+        return found
+
+    found = await network.retrying(once)
+    if len(found) < len(partitions):
+        return None
+    return JobCounts(
+        waiting=sum(part.waiting for part in found),
+        running=sum(part.acquired for part in found),
+        retrying=sum(part.in_backoff for part in found),
+        dying=sum(part.awaiting_dead_letter for part in found),
+        dead_letter_error=next((part.dead_letter_error for part in found if part.dead_letter_error), ""),
+        discarded=sum(part.discarded for part in found),
+        last_discard_age_ms=min((p.last_discard_age_ms for p in found if p.last_discard_age_ms >= 0), default=None),
+        oldest_age_ms=max((part.oldest_age_ms for part in found if part.oldest_age_ms >= 0), default=None),
+        is_paused=any(part.is_paused for part in found),
+    )
+
+
+async def describe_queue(admin: Admin, name: str, settings: Mapping[str, str], timeout_ms: int) -> QueueDescription:
+    """Read the figures of a queue whose metadata the client has. `settings` are those of its topic."""
+    group_id, max_bytes = settings[queues.QUEUE_GROUP], int(settings.get(queues.QUEUE_MAX_BYTES) or -1)
+    partitions = [TopicPartition(name, index) for index in admin.network.view.topics[name].partitions]
+    figures: dict[str, Any] = {}
+    errors: dict[str, str] = {}
+
+    async def jobs() -> None:
+        if (found := await job_counts(admin.network, group_id, partitions)) is None:
+            raise KafkaError(ErrorCode.LEADER_NOT_AVAILABLE, f"a leader of {name} does not respond")
+        figures["jobs"] = found
+
+    async def delayed() -> None:
+        (view,) = await admin.topics.describe([queues.delay_topic(name)])
+        levels = [TopicPartition(view.name, index) for index in view.partitions]
+        starts = await admin.offsets.list_offsets(dict.fromkeys(levels, EARLIEST))
+        ends = await admin.offsets.list_offsets(dict.fromkeys(levels, LATEST))
+        figures["delayed"] = sum(ends[at].offset - starts[at].offset for at in levels)
+
+    async def dead() -> None:
+        figures["dead"] = sum(letters.size for letters in (await dead_ranges(admin, name)).values())
+
+    async def workers() -> None:
+        try:
+            figures["workers"] = len((await admin.groups.describe(group_id)).members)
+        except KafkaError as error:
+            if error.code is not ErrorCode.GROUP_ID_NOT_FOUND:
+                raise
+            figures["workers"] = 0
+
+    async def read(step: Callable[[], Awaitable[None]]) -> None:
+        errors[step.__name__] = f"no response within {timeout_ms} ms"
+        with anyio.move_on_after(timeout_ms / 1000):
+            try:
+                await step()
+                del errors[step.__name__]
+            except KafkaError as error:
+                errors[step.__name__] = str(error)
+
+    async with anyio.create_task_group() as tasks:
+        for step in jobs, delayed, dead, workers:
+            tasks.start_soon(read, step)
+    limit = None if max_bytes < 0 else max_bytes
+    known = QueueDescription(name=name, group_id=group_id, partitions=len(partitions), max_bytes=limit, errors=errors)
+    return replace(known, **figures)

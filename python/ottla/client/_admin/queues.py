@@ -1,0 +1,284 @@
+"""Administration of job queues."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+from contextlib import suppress
+from dataclasses import replace
+from typing import TYPE_CHECKING, Final
+
+from ottla._common import queues
+from ottla._common.topics import check_topic_name
+from ottla._protocol.messages.describe_configs import DescribeConfigsRequest, DescribeConfigsResource
+from ottla._protocol.versions import ApiKey
+from ottla.client._admin.configs import ResourceType
+from ottla.client._admin.group_descriptions import SHARE
+from ottla.client._admin.queue_descriptions import QueueDescription, describe_queue
+from ottla.client._admin.redrive import Redriven, redrive, redrive_group
+from ottla.client._admin.service_topics import create_service_topic
+from ottla.client._admin.topics import NewTopic
+from ottla.client._producer.dead_letters import DEAD_LETTER_TOPIC
+from ottla.client._results import check
+from ottla.errors import AuthorizationError, ErrorCode, KafkaError
+
+if TYPE_CHECKING:
+    from ottla.client._admin.admin import Admin
+
+REPLICAS: Final = 3
+BACKOFF_MS: Final = 1_000
+MAX_BACKOFF_MS: Final = 300_000
+
+GROUP_OPTIONS: Final = {
+    "max_attempts": "share.delivery.count.limit",
+    "backoff_ms": "ottla.share.retry.backoff.ms",
+    "max_backoff_ms": "ottla.share.retry.backoff.max.ms",
+    "lock_duration_ms": "share.record.lock.duration.ms",
+}
+"""The group setting for each of these arguments of `create`."""
+_DEAD_LETTERS: Final = "errors.deadletterqueue.topic.name"
+_SAFE_GROUP: Final = {
+    "share.auto.offset.reset": "earliest",
+    "share.isolation.level": "read_committed",
+    "errors.deadletterqueue.copy.record.enable": "true",
+    "ottla.deadletterqueue.copy.headers.enable": "true",
+    "ottla.share.assign.all.partitions": "true",
+}
+_DEAD_LETTER_CONFIGS: Final = {
+    **DEAD_LETTER_TOPIC,
+    "errors.deadletterqueue.group.enable": "true",
+    "cleanup.policy": "delete",
+    "retention.bytes": "-1",
+    "retention.ms": "-1",
+    "unclean.leader.election.enable": "false",
+}
+
+
+class QueuesClient:
+    """`admin.queues`: job queues, which only Ottla's brokers have.
+
+    A queue `NAME` consists of the topic `NAME`, the share group `NAME`, the topic `NAME.delayed` for jobs that are not
+    due yet, and the dead-letter topic `dlq.NAME`.
+    """
+
+    def __init__(self, admin: Admin) -> None:
+        self._admin, self._network = admin, admin.network
+
+    async def create(
+        self,
+        name: str,
+        *,
+        partitions: int = 1,
+        replication_factor: int | None = None,
+        max_attempts: int | None = None,
+        backoff_ms: int = BACKOFF_MS,
+        max_backoff_ms: int = MAX_BACKOFF_MS,
+        lock_duration_ms: int | None = None,
+        max_bytes: int | None = None,
+        if_not_exists: bool = False,
+        convert: bool = False,
+    ) -> bool:
+        """Create a queue. If this is interrupted, calling it again completes the queue.
+
+        Args:
+            name: The name of the queue, of its topic and of its share group.
+            partitions: Any number of workers share one partition. More partitions spread the load over brokers.
+            replication_factor: By default 3, or the number of brokers if that is lower.
+            max_attempts: The number of deliveries after which a job becomes a dead letter. The brokers' default is 5.
+            backoff_ms: The wait before a job's second attempt. It doubles with each attempt, and has jitter.
+            max_backoff_ms: The value at which the wait stops doubling.
+            lock_duration_ms: The time after which the jobs of a dead worker are redelivered. The brokers' default is
+                30 s. A live worker renews its locks, so this does not limit how long a job may run.
+            max_bytes: The size of unfinished and delayed jobs at which the queue rejects producers. -1 means no limit.
+            if_not_exists: Leave an existing queue as it is, instead of raising. That needs only `Describe` on it.
+            convert: Turn an existing topic of this name into the queue. Its records become jobs.
+
+        Returns:
+            Whether the queue was created.
+
+        Raises:
+            KafkaError: `TOPIC_ALREADY_EXISTS` if the queue exists, or a topic or another type of group has one of its
+                names. `INVALID_CONFIG` if a value is out of the brokers' bounds, or the brokers have no queues.
+        """
+        delayed, dead = queues.delay_topic(name), queues.dead_letter_topic(name)
+        for topic in name, delayed:
+            check_topic_name(topic)
+        await self._network.refresh([name, delayed, dead])
+        found = {topic for topic in (name, delayed, dead) if topic in self._network.view.topics}
+        try:
+            marks = await self._topic_settings(found & {name, delayed})
+        except AuthorizationError:
+            if if_not_exists and {name, delayed} <= found:
+                return False
+            raise
+        is_queue = bool(marks.get(name, {}).get(queues.QUEUE_GROUP))
+        if delayed in found and marks[delayed].get(queues.DELAY_TARGET) != name:
+            raise KafkaError(ErrorCode.TOPIC_ALREADY_EXISTS, f"the queue {name} needs the name of the topic {delayed}")
+        if is_queue and delayed in found:
+            if if_not_exists:
+                return False
+            raise KafkaError(ErrorCode.TOPIC_ALREADY_EXISTS, f"the queue {name} already exists")
+        if name in found and not (is_queue or convert):
+            text = f"{name} is a topic, not a queue: `ottla queues create {name} --convert` makes its records jobs"
+            raise KafkaError(ErrorCode.TOPIC_ALREADY_EXISTS, text)
+
+        replicas = replication_factor
+        if name in found:
+            replicas = replicas or len(self._network.view.topics[name].partitions[0].replicas)
+        if not is_queue:
+            configs = queues.queue_configs(name, max_bytes=max_bytes)
+            values = zip(
+                GROUP_OPTIONS.values(), (max_attempts, backoff_ms, max_backoff_ms, lock_duration_ms), strict=True
+            )
+            settings = {**_SAFE_GROUP, **{key: None if value is None else str(value) for key, value in values}}
+            topic_of_jobs = NewTopic(name=name, partitions=partitions, configs=configs)
+            await self._validate(topic_of_jobs, settings, exists=name in found)
+            letters = NewTopic(name=dead, partitions=1, configs=_DEAD_LETTER_CONFIGS)
+            if dead in found or not await self._create_topic(letters, replicas):
+                await self._admin.configs.alter(ResourceType.TOPIC, dead, _DEAD_LETTER_CONFIGS)
+            # The group comes before its topic, so that no worker can start at the end or discard a job.
+            await self._admin.configs.alter(ResourceType.GROUP, name, {**settings, _DEAD_LETTERS: dead})
+            if name in found:
+                await self._admin.configs.alter(ResourceType.TOPIC, name, configs)
+            elif not await self._create_topic(topic_of_jobs, replicas):
+                # Another caller has created the queue meanwhile, or a producer the topic.
+                await self._admin.configs.alter(ResourceType.TOPIC, name, configs)
+        configs = queues.delay_topic_configs(name)
+        is_new = await self._create_topic(
+            NewTopic(name=delayed, partitions=queues.DELAY_PARTITIONS, configs=configs), replicas
+        )
+        await self._network.refresh_until_known([name, delayed], auto_create=False, timeout_ms=30_000)
+        return is_new
+
+    async def _validate(self, topic: NewTopic, settings: Mapping[str, str | None], *, exists: bool) -> None:
+        """Check all settings before anything is created."""
+        name = topic.name
+        try:
+            if exists:
+                await self._admin.configs.alter(ResourceType.TOPIC, name, topic.configs, validate_only=True)
+            else:
+                await self._admin.topics.create([replace(topic, replication_factor=1)], validate_only=True)
+        except KafkaError as error:
+            if error.code is ErrorCode.INVALID_CONFIG and "Unknown topic config name: ottla." in str(error):
+                raise KafkaError(error.code, "these brokers have no job queues, which need Ottla's") from error
+            if error.code is not ErrorCode.TOPIC_ALREADY_EXISTS:
+                raise
+        await self._admin.configs.alter(ResourceType.GROUP, name, settings, validate_only=True)
+        for group in await self._admin.groups.list_groups():
+            if group.group_id == name and group.kind.lower() != SHARE:
+                text = f"the queue needs the name of the {group.kind.lower()} group {name}: choose another name"
+                raise KafkaError(ErrorCode.TOPIC_ALREADY_EXISTS, f"{text}, or delete that group")
+
+    async def _create_topic(self, topic: NewTopic, replicas: int | None) -> bool:
+        """Create a topic, or return False if it exists."""
+        try:
+            if replicas is None:
+                await create_service_topic(self._admin, replace(topic, replication_factor=REPLICAS))
+            else:
+                await self._admin.topics.create([replace(topic, replication_factor=replicas)])
+        except KafkaError as error:
+            if error.code is not ErrorCode.TOPIC_ALREADY_EXISTS:
+                raise
+            return False
+        return True
+
+    async def _topic_settings(self, names: Collection[str], *, skip_failed: bool = False) -> dict[str, dict[str, str]]:
+        """Return the queue settings of several topics with one request."""
+        keys = (queues.QUEUE_GROUP, queues.QUEUE_MAX_BYTES, queues.DELAY_TARGET)
+        resources = tuple(
+            DescribeConfigsResource(resource_type=ResourceType.TOPIC, resource_name=name, configuration_keys=keys)
+            for name in sorted(names)
+        )
+
+        async def once() -> dict[str, dict[str, str]]:
+            response = await self._network.send_any(
+                ApiKey.DESCRIBE_CONFIGS, DescribeConfigsRequest(resources=resources)
+            )
+            for result in () if skip_failed else response.results:
+                check(result, f"topic {result.resource_name!r}")
+            return {
+                result.resource_name: {c.name: c.value or "" for c in result.configs} for result in response.results
+            }
+
+        return await self._network.retrying(once) if resources else {}
+
+    async def _settings(self, name: str) -> dict[str, str]:
+        """Return the topic settings of a queue. Raises `KafkaError` if there is no such queue."""
+        await self._admin.topics.describe([name])
+        settings = (await self._topic_settings([name]))[name]
+        if not settings.get(queues.QUEUE_GROUP):
+            text = f"{name} is a topic, not a queue: `ottla queues create {name} --convert` makes its records jobs"
+            raise KafkaError(ErrorCode.INVALID_TOPIC_EXCEPTION, text)
+        return settings
+
+    async def list_queues(self) -> list[str]:
+        """Return the sorted names of the queues whose topics and settings this client may describe.
+
+        Raises:
+            ConnectionLost: No broker responded.
+        """
+        return await self.among({topic.name for topic in await self._admin.topics.list_topics()})
+
+    async def among(self, topics: Collection[str]) -> list[str]:
+        """Like `list_queues`, given the names of all topics. Only those with a delay or dead-letter topic are checked.
+
+        Raises:
+            ConnectionLost: No broker responded.
+        """
+        likely = [
+            name for name in topics if queues.delay_topic(name) in topics or queues.dead_letter_topic(name) in topics
+        ]
+        settings = await self._topic_settings(likely, skip_failed=True)
+        return sorted(name for name in likely if settings[name].get(queues.QUEUE_GROUP))
+
+    async def describe(self, name: str, *, timeout_ms: int = 10_000) -> QueueDescription:
+        """Count a queue's jobs. The figures are read one after another, so a job that moves may count twice.
+
+        Args:
+            name: The queue.
+            timeout_ms: How long to wait for the figures. Those that are missing then are `None`.
+
+        Returns:
+            The figures that could be read, and the errors of the others.
+
+        Raises:
+            KafkaError: `UNKNOWN_TOPIC_OR_PARTITION` or `INVALID_TOPIC_EXCEPTION` if there is no such queue.
+        """
+        return await describe_queue(self._admin, name, await self._settings(name), timeout_ms)
+
+    async def redrive(self, name: str, *, only: tuple[int, int] | None = None) -> Redriven:
+        """Move a queue's dead letters back into it, with their keys, values and headers, for a new round of attempts.
+
+        It moves the letters that exist when it starts. They are written in transactions with the progress, so an
+        interrupted call can be repeated and moves each letter once. Other groups that read the topic see them too.
+
+        Args:
+            name: The queue.
+            only: The partition and the offset of one dead letter, to move only that.
+
+        Returns:
+            How many letters were moved, and which could not be.
+
+        Raises:
+            KafkaError: There is no such queue or letter, the queue is full, or another redrive has taken over.
+        """
+        await self._settings(name)
+        return await redrive(self._admin, name, only)
+
+    async def delete(self, name: str) -> None:
+        """Delete a queue with its waiting, delayed and dead jobs. Its group is deleted unless it has members.
+
+        Raises:
+            KafkaError: There is no such queue, or a topic could not be deleted.
+        """
+        group = (await self._settings(name))[queues.QUEUE_GROUP]
+        await self._network.refresh(parts := [queues.delay_topic(name), queues.dead_letter_topic(name)])
+        if found := [topic for topic in parts if topic in self._network.view.topics]:
+            await self._admin.topics.delete(found)
+        # The queue's own topic is the last one, so that an interrupted deletion can be repeated.
+        await self._admin.topics.delete([name])
+        if group == name:
+            keys = [*_SAFE_GROUP, *GROUP_OPTIONS.values(), _DEAD_LETTERS]
+            await self._admin.configs.alter(ResourceType.GROUP, name, dict.fromkeys(keys))
+        for group_id in name, redrive_group(name):
+            with suppress(KafkaError):
+                await self._admin.groups.delete(group_id)
