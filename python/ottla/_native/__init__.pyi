@@ -493,6 +493,21 @@ class Partition:
         Raises the same errors as `append_batch`.
         """
 
+    def append_mirrored(
+        self, records: bytes, *, expected: tuple[int, int], end_offset: int, log_start_offset: int, wall_ms: int
+    ) -> PendingAppend:
+        """Append another cluster's batches to its read-only copy, at their own offsets. Non-blocking.
+
+        Args:
+            expected: The leader epoch and the log end offset that the partition must have.
+            end_offset: The new log end offset, which the result covers even if nothing is appended.
+            log_start_offset: The log start offset follows the high watermark up to here.
+
+        Raises:
+            KafkaError: OFFSET_OUT_OF_RANGE for another log end, POLICY_VIOLATION for a writable partition,
+                CORRUPT_MESSAGE, INVALID_RECORD, and the errors of a leader.
+        """
+
     def read_records(self, offset: int, *, max_bytes: int, latest_only: bool = False) -> bytes:
         """Read batches below the high watermark, from the one that contains `offset`; b"" at the end. Blocking.
 

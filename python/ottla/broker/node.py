@@ -286,7 +286,7 @@ class BrokerServer:
         if topic in self._runtimes:
             self._runtimes[topic].on_partition_moved(partition, high_watermark)
         self._share.partitions.on_high_watermark(topic, partition)
-        self._replication.leaders.on_high_watermark(topic, partition)
+        self._replication.on_high_watermark(topic, partition)
         self._transactions.markers.on_high_watermark(topic, partition)
 
     async def start(self, services: trio.Nursery) -> None:

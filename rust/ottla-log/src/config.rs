@@ -41,6 +41,15 @@ impl RemoteConfig {
     }
 }
 
+/// How a topic relates to the topic of another cluster that it was copied from. The controller sets both values.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct MirrorConfig {
+    /// `ottla.mirror.base.epoch`: the first local leader epoch. It is 0 unless the topic is a copy.
+    pub base_epoch: i32,
+    /// `ottla.mirror.promoted.epoch`: the first leader epoch in which the copy is writable.
+    pub promoted_epoch: Option<i32>,
+}
+
 /// The log settings of a topic. Defaults are Kafka's.
 #[derive(Clone, PartialEq, Debug)]
 pub struct LogConfig {
@@ -82,6 +91,8 @@ pub struct LogConfig {
     pub producer_id_expiration_check_interval_ms: i64,
     /// The settings of tiered and diskless topics.
     pub remote: RemoteConfig,
+    /// The settings of a copy.
+    pub mirror: MirrorConfig,
 }
 
 impl Default for LogConfig {
@@ -119,6 +130,7 @@ impl Default for LogConfig {
                 local_retention_ms: -2,
                 local_retention_bytes: -2,
             },
+            mirror: MirrorConfig::default(),
         }
     }
 }
@@ -178,6 +190,8 @@ impl LogConfig {
             "ottla.tiering.epoch" => self.remote.tiering_epoch = parse(key, value, "a number")?,
             "local.retention.ms" => self.remote.local_retention_ms = parse(key, value, "milliseconds")?,
             "local.retention.bytes" => self.remote.local_retention_bytes = parse(key, value, "a number of bytes")?,
+            "ottla.mirror.base.epoch" => self.mirror.base_epoch = parse(key, value, "a number")?,
+            "ottla.mirror.promoted.epoch" => self.mirror.promoted_epoch = Some(parse(key, value, "a number")?),
             _ => return Ok(false),
         }
         Ok(true)

@@ -217,6 +217,24 @@ pub enum Error {
         /// What is not allowed.
         reason: &'static str,
     },
+    /// The partition is a copy of another cluster's, and has not been promoted.
+    #[error(
+        "{topic_partition} is a read-only copy of another cluster's partition: make it writable with `ottla migrate --promote`"
+    )]
+    ReadOnly {
+        /// The partition concerned.
+        topic_partition: TopicPartition,
+    },
+    /// A batch from another cluster cannot be appended to its copy.
+    #[error("the batch at offset {offset} of {topic_partition} cannot be copied: {reason}")]
+    InvalidBatch {
+        /// The partition concerned.
+        topic_partition: TopicPartition,
+        /// The batch's base offset.
+        offset: i64,
+        /// What is wrong.
+        reason: &'static str,
+    },
     /// A batch in the log does not match its checksum.
     #[error("corrupt batch in {file} at byte {position}: {reason}")]
     CorruptBatch {
@@ -249,7 +267,8 @@ impl Error {
             Self::RecordListTooLarge { .. } => 18,
             Self::NotEnoughReplicas { .. } => 19,
             Self::InvalidConfig { .. } => 40,
-            Self::PolicyViolation { .. } => 44,
+            Self::PolicyViolation { .. } | Self::ReadOnly { .. } => 44,
+            Self::InvalidBatch { .. } => 87,
             Self::OutOfOrderSequence { .. } => 45,
             Self::InvalidProducerEpoch { .. } => 47,
             Self::InvalidTxnState { .. } => 48,

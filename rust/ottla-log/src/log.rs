@@ -105,6 +105,13 @@ pub struct LogParts {
     pub(crate) last_snapshot: Option<i64>,
 }
 
+impl LogParts {
+    /// Returns the newest leader epoch in the log.
+    pub fn latest_epoch(&self) -> Option<i32> {
+        self.epochs.latest_epoch()
+    }
+}
+
 /// The in-memory state of one partition's log. Appends assign offsets here, and the directory's writer does the I/O.
 #[derive(Debug)]
 #[allow(clippy::struct_field_names, reason = "log_start_offset is what Kafka calls it")]

@@ -14,6 +14,7 @@ mod latest;
 mod lifecycle;
 mod lookup;
 mod maintenance;
+mod mirror;
 mod moving;
 mod quiet;
 mod read;
@@ -32,6 +33,7 @@ pub use commit_gate::{CommitGate, Declined, KeyValue, UNREPLAYED_BYTES_MAX, Unre
 pub use follower::{FollowerPosition, LeaderOffsets};
 pub use followers::{BrokerEpochs, Follower, IsrChange, LeaderContext, Silence};
 pub(crate) use maintenance::CleanCandidate;
+pub use mirror::MirrorAppend;
 pub use moving::{LogMove, MOVED_IN};
 use ottla_log::config::LogConfig;
 use ottla_log::error::{Error, Result};
@@ -118,6 +120,8 @@ struct State {
     producers_checked_ms: Option<i64>,
     /// `None` if the last recovery had nothing to report.
     report: Option<Box<RecoveryReport>>,
+    /// On the leader of a read-only copy, the source's log start offset until this log has reached it. Otherwise 0.
+    source_start_offset: i64,
     /// Set if the partition is tiered or diskless.
     remote: Option<Box<remote::Remote>>,
 }
@@ -149,6 +153,7 @@ impl State {
             } else {
                 checkpointed.store(replicated.offset, Ordering::Relaxed);
             }
+            self.follow_source_start();
         }
         self.announce();
     }
@@ -308,7 +313,8 @@ impl Partition {
     /// # Errors
     /// `OffsetOutOfRange` if the log does not end at the expected offset, `NotLeader`, `FencedLeaderEpoch`,
     /// `UnknownLeaderEpoch`, `NotEnoughReplicas`, `RecordListTooLarge`, `OutOfOrderSequence`, `InvalidProducerEpoch`,
-    /// `InvalidTxnState`, `TransactionCoordinatorFenced`, `NoSpace`, `LogOffline`, `AppendsDiscarded`, `LogClosed`.
+    /// `InvalidTxnState`, `TransactionCoordinatorFenced`, `NoSpace`, `LogOffline`, `AppendsDiscarded`, `LogClosed`,
+    /// `ReadOnly`.
     pub fn append_as_leader(&self, batch: ValidatedBatch, expected: Option<LogEnd>, wall_ms: i64) -> Result<Appended> {
         let view = batch.view();
         let checks = if view.is_control() {
@@ -353,6 +359,11 @@ impl Partition {
         if state.is_replaced() {
             return Err(self.not_leader());
         }
+        if state.is_read_only() && matches!(checks, Checks::Marker { .. }) {
+            // The transaction has written nothing here, and its marker would take an offset of the source.
+            return Ok(state.nothing_appended());
+        }
+        self.check_writable(&state)?;
         if is_for_all {
             self.check_enough(&state, Followers::in_sync_count)?;
         }

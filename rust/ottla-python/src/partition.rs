@@ -10,7 +10,8 @@ use ottla_log::producer_state::Checks;
 use ottla_log::verification::{Guard, Verified};
 use ottla_plane::data_plane::rules::ProduceRules;
 use ottla_plane::partition::{
-    AppendState, Appended, EpochEndOffset, LogEnd, Partition as CorePartition, PartitionOffsets as CoreOffsets,
+    AppendState, Appended, EpochEndOffset, LogEnd, MirrorAppend, Partition as CorePartition,
+    PartitionOffsets as CoreOffsets,
 };
 use ottla_record::control::{MarkerType, TransactionMarker};
 use ottla_record::types::Isolation;
@@ -199,6 +200,28 @@ impl Partition {
     fn append_records(&self, py: Python<'_>, batch: &[u8], wall_ms: i64) -> PyResult<PendingAppend> {
         let validated = self.validated(py, batch, wall_ms)?;
         let appended = self.core.append_as_leader(validated, None, wall_ms);
+        Ok(PendingAppend {
+            core: Arc::clone(&self.core),
+            appended: appended.map_err(|error| into_py(py, &error))?,
+        })
+    }
+
+    #[pyo3(signature = (records, *, expected, end_offset, log_start_offset, wall_ms))]
+    fn append_mirrored(
+        &self,
+        py: Python<'_>,
+        records: &[u8],
+        expected: (i32, i64),
+        end_offset: i64,
+        log_start_offset: i64,
+        wall_ms: i64,
+    ) -> PyResult<PendingAppend> {
+        let append = MirrorAppend {
+            expected: log_end(expected),
+            end_offset,
+            log_start_offset,
+        };
+        let appended = py.detach(|| self.core.append_mirrored(BytesMut::from(records), append, wall_ms));
         Ok(PendingAppend {
             core: Arc::clone(&self.core),
             appended: appended.map_err(|error| into_py(py, &error))?,

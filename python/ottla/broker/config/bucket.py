@@ -8,6 +8,7 @@ from typing import Any, Final
 from ottla._common.topics import BACKUP, is_internal, is_service_topic
 from ottla._config.definition import InvalidConfig
 from ottla.broker.config.effective import BrokerConfig, ResourceType, topic_setting
+from ottla.broker.config.mirror import BASE_EPOCH, PROMOTED_EPOCH
 from ottla.broker.config.topic import TOPIC_KEYS
 
 URL: Final = "ottla.remote.storage.url"
@@ -46,7 +47,7 @@ def check_stored(overrides: Mapping[str, str]) -> None:
     """Raise `InvalidConfig` if a topic's settings from a bucket do not say how it is stored."""
     for name in (TIERED, DISKLESS, BACKUP):
         _is_set(name, overrides)
-    for name in TIERING_STATE:
+    for name in (*TIERING_STATE, BASE_EPOCH, PROMOTED_EPOCH):
         if not overrides.get(name, "0").isdecimal():
             raise InvalidConfig(f"{name} is {overrides[name][:100]!r}, which is not a number")
 

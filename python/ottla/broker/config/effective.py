@@ -15,6 +15,7 @@ from msgspec import Struct
 
 from ottla._config.definition import ConfigKey, InvalidConfig
 from ottla.broker.config.keys import BROKER_KEYS
+from ottla.broker.config.mirror import is_read_only
 from ottla.broker.config.topic import DESCRIBED_TOPIC_KEYS, TOPIC_KEYS
 
 _NOTHING: Final[Mapping[str, str]] = {}
@@ -249,6 +250,11 @@ class LogConfig(Struct, frozen=True, kw_only=True):
         for_tests = overrides.get("internal.segment.bytes")
         if for_tests is not None:
             values["segment_bytes"] = TOPIC_KEYS["internal.segment.bytes"].parse(for_tests)
+        if is_read_only(overrides):  # its log start offset follows the source's, and only local limits remain
+            for unit in ("ms", "bytes"):
+                if values[f"local_retention_{unit}"] == -2 and not values["remote_log_copy_disable"]:
+                    values[f"local_retention_{unit}"] = values[f"retention_{unit}"]
+                values[f"retention_{unit}"] = -1
         return cls(**values)
 
     def texts(self) -> dict[str, str]:

@@ -17,6 +17,9 @@ class ControllerChannel(Protocol):
     def is_alone(self, image: MetadataImage) -> bool:
         """Return whether this node is the whole cluster, so that a partition can have only one replica."""
 
+    async def catch_up(self) -> bool:
+        """Wait for all metadata that was committed before this call. Return False if no controller is active."""
+
     async def handle(self, request: Any) -> Any:
         """Return the controller's response, after the records it depends on are committed and applied here.
 

@@ -10,6 +10,7 @@ import trio
 
 from ottla._protocol.messages.api_versions import ApiVersion
 from ottla._protocol.versions import ApiKey
+from ottla.broker.clock import wall_ms
 from ottla.broker.config import ResourceType, dynamic_keys_without_effect
 from ottla.broker.config.endpoints import Endpoint
 from ottla.broker.metadata.channel import ControllerChannel
@@ -21,6 +22,7 @@ from ottla.broker.metadata.isolation import watch_isolation
 from ottla.broker.metadata.lifecycle import BrokerLifecycle
 from ottla.broker.metadata.liveness import Liveness
 from ottla.broker.metadata.metrics import controller_families, count_changes, image_families, replication_families
+from ottla.broker.metadata.mirror_metrics import mirror_families
 from ottla.broker.metadata.runtime import MetadataPublisher, Published
 from ottla.broker.network.handlers import Handlers
 from ottla.broker.observability.event_log import EventLog
@@ -120,6 +122,7 @@ class Metadata:
         yield from replication_families(image, self._metadata.broker_config, node_id, self._changes)
         yield from controller_families(image, node_id, self._controller.leader_id)
         yield from image_families(image)
+        yield from mirror_families(image, node_id, wall_ms())
 
 
 def _log_keys_without_effect(published: Published, node_id: int) -> None:

@@ -20,6 +20,7 @@ from ottla._objects.store import ObjectMissing, StoreError
 from ottla.broker.clock import wall_ms
 from ottla.broker.config import ResourceType
 from ottla.broker.config.bucket import TIERING_EPOCH, is_backed_up, is_in_bucket, tiering_epoch
+from ottla.broker.config.mirror import base_epoch
 from ottla.broker.metadata.core.history import TERMS, continues, position_of
 from ottla.broker.metadata.core.image import MetadataImage
 from ottla.broker.metadata.runtime import MetadataPublisher, Published
@@ -74,6 +75,8 @@ class Janitor:
         self._marked_key = ""
         self._removed: dict[uuid.UUID, None] = {}
         """The topics whose deletion this broker has seen, and not marked yet."""
+        self._unmarked: set[uuid.UUID] = set()
+        """The copies of other clusters' topics that are known to have no mark of a deletion."""
         self._pruned_s = -math.inf
         self._wals: dict[str, None] = {}
         self._emptied: set[str] = set()
@@ -184,11 +187,13 @@ class Janitor:
                             earlier[-1], decode_snapshot
                         )
                         removed |= {topic_id: None for topic_id in before.topics if topic_id not in image.topics}
-            for topic_id in removed:
+            self._unmarked = set() if self._saved_state is None else self._unmarked - removed.keys()
+            for topic_id in (each for each in removed if each not in image.topics):
                 await self._bucket.put(layout.tombstone_key(topic_id, layout.generation_of(image.configs)), b"")
                 self._has_garbage.set()
             key = layout.snapshot_key(layout.generation_of(image.configs), position)
             await self._bucket.put(key, await in_thread(partial(encode_snapshot, image, wall_ms())))
+            await self._unmark_copies(image)
             self._saved_state = state
             if trio.current_time() >= self._pruned_s + PRUNE_S:
                 self._pruned_s = trio.current_time()
@@ -199,6 +204,15 @@ class Janitor:
                     await Bucket(self._bucket.store, attempts=3, like=self._bucket).delete([*old[:-1], *marks])
                 except StoreError as error:  # it must not keep the next snapshot from being written
                     log.error("bucket_upkeep_failed", url=self._bucket.store.url, reason=str(error))
+
+    async def _unmark_copies(self, image: MetadataImage) -> None:
+        """A copy has the id of any earlier one. With the mark of that one's deletion, a restore would omit it."""
+        copies = {t.topic_id for t in image.topics.values() if base_epoch(image.config(ResourceType.TOPIC, t.name))}
+        if copies - self._unmarked:
+            marks = [m.key for m in await self._bucket.list("deleted") if layout.parse_tombstone(m.key)[0] in copies]
+            await self._bucket.delete(marks)
+            self._emptied.difference_update(marks)
+        self._unmarked = copies
 
     async def _sweep(self) -> None:
         await trio.sleep(self._delay_s)

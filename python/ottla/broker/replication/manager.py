@@ -25,6 +25,7 @@ from ottla._native import RemoteLog
 from ottla.broker.clock import now_ms, wall_ms
 from ottla.broker.config import LogConfig, ResourceType
 from ottla.broker.config.bucket import URL, has_diskless_topic, is_in_bucket, native_settings
+from ottla.broker.config.mirror import first_epoch, mirror_state
 from ottla.broker.metadata.core.delta import MetadataDelta
 from ottla.broker.metadata.core.image import (
     EMPTY_IMAGE,
@@ -318,6 +319,7 @@ class ReplicaManager:
         overrides, config = image.config(ResourceType.TOPIC, topic), self._metadata.config
         of_topic = LogConfig.resolve(overrides, config).texts()
         of_topic |= native_settings(topic, overrides, config, has_diskless=self._has_diskless)
+        of_topic |= mirror_state(overrides)
         return of_topic | {key: str(self._metadata.config.integer(key)) for key in PRODUCER_KEYS}
 
     async def _to_open(self, image: MetadataImage, delta: MetadataDelta) -> list[_Opening]:
@@ -336,7 +338,7 @@ class ReplicaManager:
                 if (role := role_in(topic.partitions[index])) is None:
                     continue
                 partition = self._plane.partition(topic.name, index)
-                if partition is not None and partition.topic_id == id_bytes:
+                if partition is not None and partition.topic_id == id_bytes and topic_id not in delta.removed_topics:
                     if (work := self._busy.get((topic.name, index))) is not None:
                         with contextlib.suppress(ValueError):  # cancel the partition's deletion, if one is queued
                             work.deletions.remove((topic.name, index))
@@ -480,9 +482,9 @@ class ReplicaManager:
         if not isinstance(opening.role, Leader) or is_in_bucket(opening.config):
             return  # a new replica, which fetches from its leader or from the bucket
         at: dict[str, Any] = {"topic": opening.topic, "partition": opening.partition}
-        # Every startup bumps the leader epoch. An epoch above 0 means that the partition had a leader before, so its
-        # directory should have existed.
-        if opening.leader_epoch > 0 or (self._was_clean and not self._is_started):
+        # Every startup bumps the leader epoch. An epoch above the first means that the partition had a leader before,
+        # so its directory should have existed.
+        if opening.leader_epoch > first_epoch(opening.config) or (self._was_clean and not self._is_started):
             reason = "not found in any log directory: any records that it had are lost"
             log.error("partition_recreated_empty", **at, reason=reason)
         elif not self._is_started:

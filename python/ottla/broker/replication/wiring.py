@@ -1,4 +1,4 @@
-"""Wires replication: the roles of partitions, ISR changes, the links of fetchers, and the offset APIs."""
+"""Wires replication: the roles of partitions, ISR changes, the links of fetchers, and the offset and mirror APIs."""
 
 from __future__ import annotations
 
@@ -67,6 +67,26 @@ class Replication:
             from ottla.broker.replication.api import OffsetApi
 
             return OffsetApi(metadata, plane, disk_threads)
+
+        self._mirror_appends: dict[tuple[str, int], list[trio.Event]] = {}
+
+        @handlers.register(
+            ApiKey.CREATE_MIRROR_TOPICS,
+            ApiKey.APPEND_MIRROR_BATCHES,
+            ApiKey.ALTER_MIRROR_STATE,
+            ApiKey.PROMOTE_MIRROR_TOPICS,
+            ApiKey.DESCRIBE_MIRRORS,
+        )
+        def mirror_api() -> object:
+            from ottla.broker.replication.mirror_api import MirrorApi
+
+            return MirrorApi(metadata, controller, plane, disk_threads, self._mirror_appends)
+
+    def on_high_watermark(self, topic: str, partition: int) -> None:
+        """Handle a change of a watched partition's high watermark."""
+        self.leaders.on_high_watermark(topic, partition)
+        for moved in self._mirror_appends.get((topic, partition), ()):
+            moved.set()
 
     def start(self, services: trio.Nursery) -> None:
         """Start proposing ISR changes and connecting fetchers, after the broker is unfenced."""

@@ -9,13 +9,14 @@ from __future__ import annotations
 
 import re
 import struct
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import TYPE_CHECKING, Any, Final
 
 from msgspec import Struct
 
 from ottla._auth.acl import CLUSTER_NAME, NO_ID, Operation, ResourceType
 from ottla._protocol.versions import ApiKey
+from ottla.broker.clock import now_ms
 from ottla.broker.config import BrokerConfig
 from ottla.broker.config.protection import AUTHORIZER, allows_without_acl, is_authorizer, super_users
 from ottla.broker.metadata.core.held_records import AccessControlEntryRecord
@@ -58,6 +59,7 @@ _AUDITED: Final = frozenset(
         ApiKey.ALTER_SHARE_GROUP_OFFSETS,
         ApiKey.ALTER_USER_SCRAM_CREDENTIALS,
         ApiKey.CREATE_ACLS,
+        ApiKey.CREATE_MIRROR_TOPICS,
         ApiKey.CREATE_PARTITIONS,
         ApiKey.CREATE_TOPICS,
         ApiKey.DELETE_ACLS,
@@ -68,12 +70,16 @@ _AUDITED: Final = frozenset(
         ApiKey.ELECT_LEADERS,
         ApiKey.INCREMENTAL_ALTER_CONFIGS,
         ApiKey.OFFSET_DELETE,
+        ApiKey.PROMOTE_MIRROR_TOPICS,
         ApiKey.REMOVE_RAFT_VOTER,
         ApiKey.UNREGISTER_BROKER,
         ApiKey.UPDATE_FEATURES,
     }
 )
 """Administrative requests. The audit log records the principal that sent them. `TokenApi` logs its own."""
+_AUDITED_STREAMS: Final = frozenset({ApiKey.APPEND_MIRROR_BATCHES, ApiKey.ALTER_MIRROR_STATE})
+"""Requests that a copy sends all the time. Each client and topic is recorded once per `AUDIT_PERIOD_MS`."""
+AUDIT_PERIOD_MS: Final = 600_000
 _NAME_FIELD: Final = re.compile(
     r"(\w+_)?names?(_filter)?|principal(_filter)?|topic|feature|(group|broker|voter|topic)_id"
 )
@@ -118,6 +124,8 @@ class AclView:
         self._acls: Mapping[Any, Any] | None = None
         self._image = MetadataImage()
         self._creates_topics = False
+        self._audited: tuple[int, set[tuple[Requester, str]]] = 0, set()
+        """The current period, and what it has recorded of the `_AUDITED_STREAMS`."""
         self.authorizer: Authorizer | None = None
         """None if no authorizer is configured, in which case everything is allowed."""
         if is_authorizer(config.text(AUTHORIZER) or ""):
@@ -180,17 +188,29 @@ class AclView:
         # An empty or invalid request passes authorization without any permission. Keep it out of the audit log, which
         # is not rate-limited.
         is_allowed = authorization.is_change_allowed and (verdict is None or verdict.request is not None)
-        if authorization.api in _AUDITED and is_allowed:
-            names = ",".join(dict.fromkeys(_names(request if verdict is None else verdict.request)))[:_NAMES_CHARS_MAX]
+        if is_allowed and (names := self._to_audit(requester, verdict.request)) is not None:
             log.audit(
                 "administered",
                 principal=authorization.principal,
                 host=authorization.host,
                 api=authorization.api.name,
-                names=names,
+                names=",".join(dict.fromkeys(names))[:_NAMES_CHARS_MAX],
                 **logged,
             )
         return verdict
+
+    def _to_audit(self, requester: Requester, request: Any) -> Iterable[str] | None:
+        """Return the names for the audit log, or None to omit this request."""
+        if requester.api not in _AUDITED_STREAMS:
+            return _names(request) if requester.api in _AUDITED else None
+        if (period := now_ms() // AUDIT_PERIOD_MS) != self._audited[0]:
+            self._audited = period, set()
+        recorded = self._audited[1]
+        names = [
+            t.name for t in request.topics if t.name in self._image.topic_ids and (requester, t.name) not in recorded
+        ]
+        recorded.update((requester, name) for name in names)
+        return names if names or getattr(request, "notes", ()) else None
 
     def _topic_name(self, topic_id: Any) -> str | None:
         topic = self._image.topics.get(topic_id)

@@ -12,6 +12,7 @@ from ottla.broker.batching import RequestBatch
 from ottla.broker.groups.runtime import GroupCoordinator
 from ottla.broker.metadata.channel import ControllerChannel
 from ottla.broker.metadata.core.image import MetadataImage
+from ottla.broker.metadata.core.mirrors import producer_id_min
 from ottla.broker.metadata.runtime import MetadataPublisher, Published
 from ottla.broker.network.handlers import Handlers
 from ottla.broker.rpc.broker_peers import BrokerPeers
@@ -41,7 +42,7 @@ class Transactions:
         def image() -> MetadataImage:
             return metadata.image
 
-        producer_ids = ProducerIds(allocate_producer_ids)
+        producer_ids = ProducerIds(allocate_producer_ids, lambda: producer_id_min(metadata.committed_configs))
         self.markers = TransactionMarkers(plane, groups.runtime.end_transaction)
         router = MarkerRouter(self.markers, peers, node_id=metadata.node_id, image=image)
         self.coordinator = coordinator = TransactionCoordinator(

@@ -18,6 +18,7 @@ use ottla_record::types::{TopicId, TopicPartition};
 
 use super::changes::{StateLock, lock};
 use super::interest::Interest;
+use super::mirror::prepare_mirror;
 use super::remote::Remote;
 use super::{Leadership, Partition, PartitionOptions, Replaceable, State, Status};
 
@@ -84,6 +85,7 @@ impl Partition {
         } else {
             load_found(dir, &context, &io).inspect_err(|error| refuse(dir, &context, error))?
         };
+        prepare_mirror(&context, parts.latest_epoch(), topic_id)?;
         for line in report.lines() {
             dir.warn(&format!("{topic_partition}: {line}"));
         }
@@ -126,6 +128,7 @@ impl Partition {
             truncating_at: None,
             unreported_failure: false,
             cut: None,
+            source_start_offset: 0,
             unsynced_since_ms: None,
             reported_corruption: None,
             producers_checked_ms: None,

@@ -182,7 +182,7 @@ impl Partition {
         let state = lock(&self.state);
         self.check_online(&state)?;
         self.check_leader(&state, current_leader_epoch)?;
-        let found = state.log.epochs.end_offset_for(leader_epoch, state.log.next_offset);
+        let found = state.consumer_epoch_end(leader_epoch);
         let (leader_epoch, end_offset) = found.unwrap_or((-1, -1));
         Ok(EpochEndOffset {
             leader_epoch,

@@ -71,6 +71,7 @@ impl Partition {
         let mut state = lock(&self.state);
         self.check_online(&state)?;
         self.check_leader(&state, -1)?;
+        self.check_writable(&state)?;
         let policy = state.log.config.cleanup_policy;
         if policy.compact && !policy.delete {
             return Err(Error::PolicyViolation {

@@ -304,10 +304,11 @@ impl Partition {
         }
         if last_fetched_epoch >= 0 {
             // With an unknown epoch or an offset below the log start offset, divergence cannot be determined.
-            let (epoch, end_offset) = log
-                .epochs
-                .end_offset_for(last_fetched_epoch, log_end_offset)
-                .ok_or_else(out_of_range)?;
+            let found = match isolation {
+                Isolation::LogEnd => log.epochs.end_offset_for(last_fetched_epoch, log_end_offset),
+                _ => state.consumer_epoch_end(last_fetched_epoch),
+            };
+            let (epoch, end_offset) = found.ok_or_else(out_of_range)?;
             if offset < log_start_offset {
                 return Err(out_of_range());
             }

@@ -45,6 +45,7 @@ impl Partition {
         let mut state = lock(&self.state);
         self.check_online(&state)?;
         self.check_leader(&state, -1)?;
+        self.check_writable(&state)?;
         state.log.producers.begin_verification(
             producer_id,
             producer_epoch,

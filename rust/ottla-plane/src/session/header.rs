@@ -21,6 +21,9 @@ const NEVER: i16 = i16::MAX;
 
 const API_VERSIONS: i16 = 18;
 
+/// `OTTLA_APIS` in `_protocol/versions.py`, with room for more. All their versions are flexible.
+const OTTLA_APIS: std::ops::Range<i16> = 18_000..18_100;
+
 /// The first flexible version of each Apache Kafka 4.4 API, by key; `None` for unknown and removed APIs.
 /// Source: `flexibleVersions` of Kafka's request schemas.
 #[rustfmt::skip]
@@ -73,7 +76,8 @@ impl<'a> RequestHeader<'a> {
         let api_version = reader.i16()?;
         let flexible_from = usize::try_from(api_key)
             .ok()
-            .and_then(|key| FLEXIBLE_FROM.get(key).copied().flatten());
+            .and_then(|key| FLEXIBLE_FROM.get(key).copied().flatten())
+            .or(OTTLA_APIS.contains(&api_key).then_some(0));
         // ApiVersions is accepted in any version, so that client and broker can negotiate one (KIP-511).
         let is_acceptable = api_version >= 0 || api_key == API_VERSIONS;
         let Some(flexible_from) = flexible_from.filter(|_| is_acceptable) else {

@@ -49,6 +49,7 @@ from ottla.broker.config.group import (
     check_group_bounds,
     parse_client_metrics,
 )
+from ottla.broker.config.mirror import MIRROR_STATE, mirror_state
 from ottla.broker.config.protection import check_protection
 from ottla.broker.controller.core.result import RECORDS_MAX, ControllerResult, Rejected
 from ottla.broker.metadata.core.delta import MetadataDelta
@@ -171,7 +172,7 @@ class ConfigurationControl:
                 self._check_resource(resource, count=counts[resource.type, resource.name])
                 named = {config.name for config in wanted.configs}
                 # The kind of storage may come from the cluster's default, which the client does not know to repeat.
-                named |= {DISKLESS, *TIERING_STATE, *with_default_storage({}, self._config)}
+                named |= {DISKLESS, *TIERING_STATE, *MIRROR_STATE, *with_default_storage({}, self._config)}
                 unnamed = [name for name in self._metadata.config(*resource) if name not in named]
                 changes += [(name, Operation.DELETE, None) for name in unnamed]
                 records += self._altered(resource, changes, records_left=RECORDS_MAX - len(records))
@@ -236,7 +237,7 @@ class ConfigurationControl:
         if len({name for name, _, _ in changes}) != len(changes):
             raise Rejected(ErrorCode.INVALID_REQUEST, "A key is named more than once.")
         before = self._metadata.config(*resource)
-        hidden = TIERING_STATE if resource.type == ResourceType.TOPIC else ()
+        hidden = (*TIERING_STATE, *MIRROR_STATE) if resource.type == ResourceType.TOPIC else ()
         after = {name: value for name, value in before.items() if name not in hidden}
         for name, operation, value in changes:
             new = self._new_value(resource, name, operation, value, before.get(name))
@@ -249,7 +250,7 @@ class ConfigurationControl:
             raise Rejected(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, f"There is no topic named {resource.name}.")
         # Broker settings are written even if unchanged, so that the broker reloads the files that they refer to.
         rewrite = resource.type == ResourceType.BROKER
-        after |= tiering_state_after(resource.name, before, after) if hidden else {}
+        after |= tiering_state_after(resource.name, before, after) | mirror_state(before) if hidden else {}
         records = [
             ConfigRecord(resource_type=resource.type, resource_name=resource.name, name=name, value=after.get(name))
             for name in dict.fromkeys([*(name for name, _, _ in changes), *hidden])

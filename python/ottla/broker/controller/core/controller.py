@@ -19,6 +19,7 @@ from typing import Any, Final
 from ottla._protocol.messages.allocate_producer_ids import AllocateProducerIdsRequest, AllocateProducerIdsResponse
 from ottla._protocol.messages.alter_client_quotas import AlterClientQuotasRequest
 from ottla._protocol.messages.alter_configs import AlterConfigsRequest, AlterConfigsResponse
+from ottla._protocol.messages.alter_mirror_state import AlterMirrorStateRequest
 from ottla._protocol.messages.alter_partition import AlterPartitionRequest, AlterPartitionResponse
 from ottla._protocol.messages.alter_partition_reassignments import (
     AlterPartitionReassignmentsRequest,
@@ -33,6 +34,7 @@ from ottla._protocol.messages.controller_registration import (
     ControllerRegistrationResponse,
 )
 from ottla._protocol.messages.create_acls import CreateAclsRequest
+from ottla._protocol.messages.create_mirror_topics import CreateMirrorTopicsRequest
 from ottla._protocol.messages.create_partitions import CreatePartitionsRequest, CreatePartitionsResponse
 from ottla._protocol.messages.create_topics import CreateTopicsRequest, CreateTopicsResponse
 from ottla._protocol.messages.delete_acls import DeleteAclsRequest
@@ -46,6 +48,7 @@ from ottla._protocol.messages.list_partition_reassignments import (
     ListPartitionReassignmentsRequest,
     ListPartitionReassignmentsResponse,
 )
+from ottla._protocol.messages.promote_mirror_topics import PromoteMirrorTopicsRequest
 from ottla._protocol.messages.unregister_broker import UnregisterBrokerRequest, UnregisterBrokerResponse
 from ottla._protocol.messages.update_features import UpdateFeaturesRequest, UpdateFeaturesResponse
 from ottla.broker.config import BrokerConfig
@@ -56,6 +59,7 @@ from ottla.broker.controller.core.credential_control import CredentialControl
 from ottla.broker.controller.core.directory_control import DirectoryControl
 from ottla.broker.controller.core.feature_control import FeatureControl
 from ottla.broker.controller.core.isr_control import IsrControl
+from ottla.broker.controller.core.mirror_control import MirrorControl
 from ottla.broker.controller.core.partition_control import PartitionControl
 from ottla.broker.controller.core.producer_ids import ProducerIdControl
 from ottla.broker.controller.core.quota_control import QuotaControl
@@ -115,6 +119,7 @@ class Controller:
         self.credentials: Final = CredentialControl(self.metadata)
         self.tokens: Final = TokenControl(self.metadata, config, random)
         self.quotas: Final = QuotaControl(self.metadata)
+        self.mirrors: Final = MirrorControl(self.metadata, self.replication, config, random)
         self.tiering: Final = TieringControl(self.metadata, self.configuration)
 
     def replay(self, records: Iterable[MetadataRecord]) -> None:
@@ -366,6 +371,9 @@ _HANDLERS: Final[Mapping[type, _Serve]] = {
     DeleteAclsRequest: lambda c, r, _now, _next: c.acls.delete(r),
     AlterUserScramCredentialsRequest: lambda c, r, _now, _next: c.credentials.alter(r),
     AlterClientQuotasRequest: lambda c, r, _now, _next: c.quotas.alter(r),
+    CreateMirrorTopicsRequest: lambda c, r, _now, _next: c.mirrors.create(r),
+    AlterMirrorStateRequest: lambda c, r, _now, _next: c.mirrors.alter(r),
+    PromoteMirrorTopicsRequest: lambda c, r, _now, _next: c.mirrors.promote(r),
     HoldingsRequest: lambda c, r, _now, _next: c.tiering.report(r),
     TokenRequest: lambda c, r, _now, _next: c.tokens.handle(r),
     ExpireTokensRequest: lambda c, r, _now, _next: c.tokens.expire(r),

@@ -7,7 +7,8 @@ from __future__ import annotations
 
 import uuid
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Final
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -31,12 +32,14 @@ from ottla._protocol.messages.delete_topics import (
     DeleteTopicsResponse,
     DeleteTopicState,
 )
-from ottla.broker.config import BrokerConfig
+from ottla.broker.config import BrokerConfig, ResourceType
 from ottla.broker.config.bucket import DISKLESS, is_diskless
+from ottla.broker.config.mirror import base_epoch, first_epoch, is_read_only
 from ottla.broker.controller.core.cluster_control import ClusterControl
 from ottla.broker.controller.core.configuration_control import ConfigurationControl
 from ottla.broker.controller.core.placement import check_replicas, place_replicas
 from ottla.broker.controller.core.result import RECORDS_MAX, ControllerResult, RandomSource, Rejected, random_topic_id
+from ottla.broker.metadata.core import mirrors
 from ottla.broker.metadata.core.delta import MetadataDelta
 from ottla.broker.metadata.core.image import TopicImage
 from ottla.broker.metadata.core.records import (
@@ -47,6 +50,9 @@ from ottla.broker.metadata.core.records import (
     TopicRecord,
 )
 from ottla.errors import ErrorCode, KafkaError
+
+RECREATION_EPOCH_STEP: Final = 1000
+"""It also exceeds the changes of tiering that a deleted copy may have had, which count from its base epoch."""
 
 
 class _NewTopic(Struct, frozen=True, kw_only=True):
@@ -100,7 +106,7 @@ class ReplicationControl:
                         ErrorCode.POLICY_VIOLATION,
                         f"One request may create at most {RECORDS_MAX} partitions.",
                     )
-                new = self._create_topic(topic)
+                new = self.create_topic(topic)
             except KafkaError as rejected:
                 results.append(_topic_failed(topic.name, rejected.code, rejected.message))
             else:
@@ -109,7 +115,10 @@ class ReplicationControl:
         response = CreateTopicsResponse(topics=tuple(results))
         return ControllerResult(response=response, records=() if request.validate_only else records)
 
-    def _create_topic(self, topic: CreatableTopic) -> _NewTopic:
+    def create_topic(
+        self, topic: CreatableTopic, *, topic_id: uuid.UUID | None = None, state: Mapping[str, str] | None = None
+    ) -> _NewTopic:
+        """Decide on one topic, or raise `KafkaError`. A copy has the source's `topic_id`, and hidden settings."""
         check_topic_name(topic.name)
         if topic.name == METADATA_TOPIC:
             raise Rejected(
@@ -124,6 +133,9 @@ class ReplicationControl:
             )
         configs = self._configuration.new_topic_configs((config.name, config.value) for config in topic.configs)
         if is_diskless(configs):
+            if state is not None:
+                text = f"{topic.name} would be diskless, which a copy cannot be: give it {DISKLESS}=false."
+                raise Rejected(ErrorCode.INVALID_CONFIG, text)
             if any(len(entry.broker_ids) > 1 for entry in topic.assignments):
                 raise Rejected(ErrorCode.INVALID_REPLICA_ASSIGNMENT, "A diskless partition has exactly one replica.")
             is_chosen = is_internal(topic.name) or any(config.name == DISKLESS for config in topic.configs)
@@ -133,14 +145,14 @@ class ReplicationControl:
             if topic.replication_factor > 1 or (topic.replication_factor == -1 and not topic.assignments):
                 topic = replace(topic, replication_factor=1)  # the bucket gives the durability that was asked for
         assignment = self._assignment(topic)
-        topic_id = random_topic_id(self._random)
+        topic_id, stored = topic_id or random_topic_id(self._random), {**configs, **(state or {})}
         records: list[MetadataRecord] = [TopicRecord(name=topic.name, topic_id=topic_id)]
         records += [
             ConfigRecord(resource_type=2, resource_name=topic.name, name=name, value=value)
-            for name, value in configs.items()
+            for name, value in stored.items()
         ]
         records += [
-            self._new_partition(topic_id, index, replicas, manual=bool(topic.assignments))
+            self._new_partition(topic_id, index, replicas, first_epoch(stored), manual=bool(topic.assignments))
             for index, replicas in enumerate(assignment)
         ]
         result = CreatableTopicResult(
@@ -199,7 +211,7 @@ class ReplicationControl:
             )
 
     def _new_partition(
-        self, topic_id: uuid.UUID, index: int, replicas: tuple[int, ...], *, manual: bool
+        self, topic_id: uuid.UUID, index: int, replicas: tuple[int, ...], leader_epoch: int, *, manual: bool
     ) -> PartitionRecord:
         isr = tuple(replica for replica in replicas if self._cluster.is_live(replica))
         if not isr:
@@ -211,7 +223,7 @@ class ReplicationControl:
             replicas=replicas,
             isr=isr,
             leader=isr[0],
-            leader_epoch=0,
+            leader_epoch=leader_epoch,
             partition_epoch=0,
             directories=tuple(self._cluster.directory_for_new_replica(replica) for replica in replicas),
         )
@@ -253,8 +265,19 @@ class ReplicationControl:
             results.append(DeletableTopicResult(name=topic.name, topic_id=topic.topic_id))
         return ControllerResult(
             response=DeleteTopicsResponse(responses=tuple(results)),
-            records=[RemoveTopicRecord(topic_id=topic_id) for topic_id in to_delete],
+            records=[*(RemoveTopicRecord(topic_id=each) for each in to_delete), *self._end_copies(to_delete.values())],
         )
+
+    def _end_copies(self, deleted: Iterable[TopicImage]) -> list[ConfigRecord]:
+        """Remove the state of deleted copies. One that is created again begins above all their leader epochs."""
+        configs = self._metadata.configs
+        copies = [topic for topic in deleted if base_epoch(self._metadata.config(ResourceType.TOPIC, topic.name))]
+        if not copies:
+            return []
+        epoch = max(partition.leader_epoch for topic in copies for partition in topic.partitions.values())
+        epoch_min = max(epoch + RECREATION_EPOCH_STEP, mirrors.base_epoch_min(configs))
+        removals = (record for topic in copies for record in mirrors.removals_for(configs, topic))
+        return [mirrors.record_for(mirrors.MIRRORS, str(epoch_min), name=mirrors.BASE_EPOCH_MIN), *removals]
 
     def _topic_to_delete(self, state: DeleteTopicState, *, count: int) -> TopicImage:
         if state.name is not None and state.topic_id is not None:
@@ -286,7 +309,10 @@ class ReplicationControl:
             if counts[topic.name] > 1:
                 continue
             try:
-                new = self._grow(topic, records_left=RECORDS_MAX - len(records))
+                if is_read_only(self._metadata.config(ResourceType.TOPIC, topic.name)):
+                    text = f"{topic.name} is a read-only copy: add the partitions in the source cluster."
+                    raise Rejected(ErrorCode.POLICY_VIOLATION, text)
+                new = self.grow(topic, records_left=RECORDS_MAX - len(records))
             except KafkaError as rejected:
                 results.append(_growth_failed(topic.name, rejected.code, rejected.message))
             else:
@@ -295,7 +321,8 @@ class ReplicationControl:
         response = CreatePartitionsResponse(results=tuple(results))
         return ControllerResult(response=response, records=() if request.validate_only else records)
 
-    def _grow(self, wanted: CreatePartitionsTopic, *, records_left: int) -> list[PartitionRecord]:
+    def grow(self, wanted: CreatePartitionsTopic, *, records_left: int) -> list[PartitionRecord]:
+        """Return the partitions to add to one topic, or raise `KafkaError`."""
         topic = self._metadata.topic(wanted.name)
         if topic is None:
             raise Rejected(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, f"There is no topic named {wanted.name}.")
@@ -322,8 +349,9 @@ class ReplicationControl:
                 )
             for replicas in assignment:
                 self._check_replicas(replicas, factor=factor)
+        epoch = first_epoch(self._metadata.config(ResourceType.TOPIC, topic.name))
         return [
-            self._new_partition(topic.topic_id, index, replicas, manual=wanted.assignments is not None)
+            self._new_partition(topic.topic_id, index, replicas, epoch, manual=wanted.assignments is not None)
             for index, replicas in enumerate(assignment, start=now)
         ]
 

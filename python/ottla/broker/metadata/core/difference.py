@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any, Final
 
+from ottla.broker.config.mirror import base_epoch
 from ottla.broker.metadata.core.held_records import (
     AccessControlEntryRecord,
     ClientQuotaRecord,
@@ -19,7 +20,7 @@ from ottla.broker.metadata.core.held_records import (
     RemoveUserScramCredentialRecord,
     UserScramCredentialRecord,
 )
-from ottla.broker.metadata.core.image import MetadataImage
+from ottla.broker.metadata.core.image import MetadataImage, TopicImage
 from ottla.broker.metadata.core.records import (
     ConfigRecord,
     FeatureLevelRecord,
@@ -42,11 +43,12 @@ def records_between(before: MetadataImage, after: MetadataImage) -> Iterator[Met
         if before.features.get(name) != level:
             yield FeatureLevelRecord(name=name, feature_level=level)
     yield from _nodes(before, after)
-    gone = [topic for topic_id, topic in before.topics.items() if topic_id not in after.topics]
+    gone = [topic for topic in before.topics.values() if not _survives(topic, before, after)]
+    gone_ids = {topic.topic_id for topic in gone}
     yield from (RemoveTopicRecord(topic_id=topic.topic_id) for topic in gone)
     for topic_id, topic in after.topics.items():
         old = before.topics.get(topic_id)
-        if old is None:
+        if old is None or topic_id in gone_ids:
             yield from topic.records()
         elif old is not topic:
             for index, partition in topic.partitions.items():
@@ -62,6 +64,14 @@ def records_between(before: MetadataImage, after: MetadataImage) -> Iterator[Met
         for key in held.keys() - wanted.keys():
             yield _REMOVALS[type(held[key])](held[key])
         yield from (record for key, record in wanted.items() if held.get(key) != record)
+
+
+def _survives(topic: TopicImage, before: MetadataImage, after: MetadataImage) -> bool:
+    """A topic that is deleted and copied from another cluster has the same id, but a higher base epoch."""
+    later = after.topics.get(topic.topic_id)
+    if later is None:
+        return False
+    return base_epoch(before.config(TOPIC_RESOURCE, topic.name)) == base_epoch(after.config(TOPIC_RESOURCE, later.name))
 
 
 def _nodes(before: MetadataImage, after: MetadataImage) -> Iterator[MetadataRecord]:

@@ -25,6 +25,9 @@ ELR_VERSION_FEATURE: Final = "eligible.leader.replicas.version"
 STREAMS_VERSION_FEATURE: Final = "streams.version"
 """Enables streams groups (KIP-1071)."""
 
+MIRROR_FEATURE: Final = "ottla.mirror.version"
+"""A node that registers with it knows read-only topics. It is never finalized, so clients and Kafka never see it."""
+
 SUPPORTED_FEATURES: Final[Mapping[str, tuple[int, int]]] = {
     METADATA_VERSION_FEATURE: (METADATA_VERSION_MIN, METADATA_VERSION),
     TRANSACTION_VERSION_FEATURE: (0, 2),
@@ -54,8 +57,8 @@ def unimplemented_features(levels: Mapping[str, int]) -> dict[str, int]:
 
 
 def supported_feature_ranges() -> tuple[FeatureRange, ...]:
-    """Return the feature level ranges that brokers and controllers register with: those of `readable_levels`."""
+    """Return the feature level ranges that brokers and controllers register with."""
     return tuple(
         FeatureRange(name=name, min_supported_version=low, max_supported_version=high)
-        for name, (low, high) in readable_levels().items()
+        for name, (low, high) in (*readable_levels().items(), (MIRROR_FEATURE, (0, 1)))
     )

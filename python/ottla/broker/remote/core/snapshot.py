@@ -7,6 +7,7 @@ from ottla.broker.config import ResourceType
 from ottla.broker.config.bucket import check_stored
 from ottla.broker.metadata.core.delta import MetadataDelta
 from ottla.broker.metadata.core.image import MetadataImage
+from ottla.broker.metadata.core.mirrors import PROGRESS
 from ottla.broker.metadata.core.records import MalformedRecord, decode_record, encode_record
 
 
@@ -34,4 +35,5 @@ def decode_snapshot(content: bytes | memoryview) -> MetadataImage:
 def restorable_state(image: MetadataImage) -> object:
     """Return a value that changes only with what a restore needs, and not with leaders or brokers."""
     counts = {topic_id: len(topic.partitions) for topic_id, topic in image.topics.items()}
-    return counts, image.configs, image.held, image.features, image.next_producer_id
+    configs = {resource: values for resource, values in image.configs.items() if resource.type != PROGRESS}
+    return counts, configs, image.held, image.features, image.next_producer_id

@@ -33,6 +33,7 @@ from ottla.broker.security.core.authorization import (
     unchanged,
     whole,
 )
+from ottla.broker.security.core.mirror_rules import MIRROR_RULES
 from ottla.broker.security.core.rejections import rejected_entries
 from ottla.errors import ErrorCode
 
@@ -582,6 +583,7 @@ RULES: Final[Mapping[ApiKey, Rule]] = {
     ),
     ApiKey.STREAMS_GROUP_TOPOLOGY_DESCRIPTION_UPDATE: _read_group,
     ApiKey.UNREGISTER_CONTROLLER: cluster(Operation.ALTER),
+    **MIRROR_RULES,
 }
 
 
