@@ -14,7 +14,18 @@ import pytest
 
 ROOT = Path(__file__).parents[2]
 PACKAGE = ROOT / "python" / "ottla"
-NATIVE_USERS = {"_common", "_protocol", "_schemas", "broker", "client", "connect", "offline", "streams", "testing"}
+NATIVE_USERS = {
+    "_common",
+    "_protocol",
+    "_schemas",
+    "broker",
+    "client",
+    "connect",
+    "migrate",
+    "offline",
+    "streams",
+    "testing",
+}
 """Subpackages that may import `ottla._native`."""
 
 
@@ -101,5 +112,5 @@ def test_there_is_no_import_cycle() -> None:
 
 def test_the_top_level_shows_the_products() -> None:
     names = {path.name for path in PACKAGE.iterdir() if not path.name.startswith("_")}
-    products = {"cli", "client", "connect", "console", "offline", "registry", "streams", "testing"}
+    products = {"cli", "client", "connect", "console", "migrate", "offline", "registry", "streams", "testing"}
     assert names == {*products, "broker", "errors.py", "py.typed"}

@@ -258,3 +258,33 @@ def murmur3_128(data: bytes) -> bytes:
 
 def xxhash(data: bytes, algorithm: Literal["xxh64", "xxh3_64"]) -> int:
     """Return the unsigned 64-bit xxHash of `data`, with seed 0. Non-blocking."""
+
+@final
+class MirroredBatches:
+    """The result of `mirror_batches`. All its batches come from one leader epoch of the source."""
+
+    @property
+    def batches(self) -> bytes: ...
+    @property
+    def next_offset(self) -> int: ...
+    @property
+    def leader_epoch(self) -> int:
+        """The source's leader epoch, or -1 for formats v0 and v1."""
+
+    @property
+    def records(self) -> int: ...
+    @property
+    def has_holes(self) -> bool:
+        """Whether the source has removed records from this range, as compaction does."""
+
+    @property
+    def error(self) -> str | None:
+        """Why the batch at `next_offset` is corrupt, if it is."""
+
+def mirror_batches(data: bytes | memoryview, offset: int, aborted: Sequence[tuple[int, int]]) -> MirroredBatches:
+    """Rewrite the batches of a `read_committed` fetch at `offset` for a copy that keeps their offsets.
+
+    It checks each CRC, drops markers and the batches of `aborted` transactions (producer id, first offset), clears the
+    producer fields, and converts formats v0 and v1. It stops before a truncated batch, a corrupt one, or one of another
+    leader epoch.
+    """

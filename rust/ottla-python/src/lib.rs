@@ -18,6 +18,7 @@ mod locked;
 mod maintenance;
 mod messages;
 mod metrics;
+mod mirrored;
 mod moving;
 mod options;
 mod partition;
@@ -71,6 +72,8 @@ mod _native {
     use crate::maintenance::LogMaintenance;
     #[pymodule_export]
     use crate::messages::MessageCodec;
+    #[pymodule_export]
+    use crate::mirrored::{MirroredBatches, mirror_batches};
     #[pymodule_export]
     use crate::moving::LogMove;
     #[pymodule_export]

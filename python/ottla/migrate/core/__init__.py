@@ -1,0 +1,1 @@
+"""The sans-I/O decisions of a migration."""
