@@ -266,8 +266,8 @@ def queue(stack: ExitStack, directory: Path, label: str) -> Side:
     server = stack.enter_context(Ottla(directory / label))
     target = Target(server.port)
     with sync.Admin(target.config) as admin:
-        if hasattr(admin, "create_queue"):
-            admin.create_queue(target.name)
+        if hasattr(admin, "queues"):
+            admin.queues.create(target.name)
         else:
             admin.topics.create([NewTopic(name=target.name, partitions=1)])
             wire.alter_group(server.port, target.name, "share.auto.offset.reset", "earliest")

@@ -87,6 +87,7 @@ class RecordAccumulator:
         delivery_timeout_ms: int,
         seed: int,
         on_earlier: Callable[[], object],
+        on_unencrypted: Callable[[int], object],
         wait: Callable[[Delivery], Any],
     ) -> RecordAccumulator:
         """Create an accumulator.
@@ -94,6 +95,7 @@ class RecordAccumulator:
         Args:
             seed: The random seed for partitioning records without a key.
             on_earlier: Called when a batch becomes ready earlier than `next_ready_in_ms` reported.
+            on_unencrypted: Called with a lent TLS socket whose request must be written; see `take_unwritten`.
             wait: The implementation of `Delivery.wait`.
 
         Raises:
@@ -111,9 +113,13 @@ class RecordAccumulator:
         partition: int | None,
         headers: Headers | None,
         timestamp_ms: int | None,
+        is_awaited: bool = False,
         /,
     ) -> Delivery | Refusal:
-        """Append a record, or return why it cannot be accepted. Raise `TypeError` for invalid arguments."""
+        """Append a record, or return why it cannot be accepted. Raise `TypeError` for invalid arguments.
+
+        With `is_awaited`, the record's batch lingers only while another batch is in flight.
+        """
 
     def append_many(
         self, topic: str | None, records: Iterator[object], first: Sequence[object]
@@ -145,12 +151,16 @@ class RecordAccumulator:
         Set `is_refused` if the broker definitely did not write the batch. The next batch then reuses the numbers.
         """
 
-    def lend(self, node_id: int, socket: int, prefix: bytes) -> None:
+    def lend(self, node_id: int, socket: int, is_encrypted: bool, prefix: bytes) -> None:
         """Let `append` write small ready batches directly to a socket, one at a time. Keep it open until `reclaim`.
 
         Args:
+            is_encrypted: `append` then only builds the request, and calls `on_unencrypted`.
             prefix: The header of a Produce request (versions 9 to 12), and its fields before the topics.
         """
+
+    def take_unwritten(self, socket: int) -> bytes:
+        """Return the unwritten bytes of the request in flight, if any. The caller must write them."""
 
     def acknowledge_lent(self, socket: int, frame: bytes) -> float | None:
         """Acknowledge the batch that `append` wrote, if `frame` is its whole response and reports no error.

@@ -187,8 +187,11 @@ class Producer(_Client[_producer.Producer[Any, Any]], Generic[K, V]):
         timestamp_ms: int | None = None,
     ) -> RecordMetadata:
         """Send a record and wait for its acknowledgement. See `ottla.client.Producer.send_and_wait`."""
-        delivery = self.send(topic, value, key=key, partition=partition, headers=headers, timestamp_ms=timestamp_ms)
-        return _block(self._core._waits.metadata(delivery))
+        return _block(
+            self._core.send_and_wait(
+                topic, value, key=key, partition=partition, headers=headers, timestamp_ms=timestamp_ms
+            )
+        )
 
     def send_many(
         self,

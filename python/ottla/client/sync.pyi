@@ -92,7 +92,7 @@ class Producer(Generic[K, V]):
         enable_idempotence: bool | None = None,
         compression_type: Compression = "none",
         compression_level: int | None = None,
-        linger_ms: int = 5,
+        linger_ms: int | None = None,
         batch_size: int = 256 * 1024,
         buffer_memory_bytes: int = 32 * 1024 * 1024,
         max_request_size: int = 64 * 1024 * 1024,
@@ -117,7 +117,8 @@ class Producer(Generic[K, V]):
             enable_idempotence: Write a retried batch only once (KIP-98). Enabled by default with `acks="all"`.
             compression_type: The codec for batches.
             compression_level: The codec's level (KIP-390). `None` uses its default.
-            linger_ms: Maximum time a batch waits for more records.
+            linger_ms: Maximum time a batch waits for more records. With `None` it is 5, but the batch of a
+                `send_and_wait` waits only while another batch is in flight.
             batch_size: A batch of this many bytes is sent at once.
             buffer_memory_bytes: Limit for unacknowledged records. `send` waits while it is reached.
             max_request_size: Records with more bytes are rejected at once. The topic's `max.message.bytes` also

@@ -4,6 +4,9 @@
 //! exhausted. Each partition has at most one batch in flight, so that an idempotent producer's sequences stay in order
 //! across retries. (Kafka allows five. Batches grow while they wait, which compensates for that.)
 //!
+//! A batch that a caller waits for is also ready when no batch at all is in flight, as in Nagle's algorithm (RFC 896).
+//! A single caller then never lingers, and concurrent callers still share batches.
+//!
 //! Records without a key stick to one partition for about one batch, then switch to a random other partition (KIP-794).
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
@@ -83,6 +86,7 @@ pub struct Accumulator<H> {
     /// The number of batches that are neither acknowledged nor failed, by serial number. Split halves share a number.
     live: BTreeMap<u64, u32>,
     next_serial: u64,
+    in_flight_count: usize,
     is_exhausted: bool,
     backoff_until_ms: i64,
     chance: u64,
@@ -99,6 +103,7 @@ impl<H> Accumulator<H> {
             buffered_bytes: 0,
             live: BTreeMap::new(),
             next_serial: 0,
+            in_flight_count: 0,
             is_exhausted: false,
             backoff_until_ms: i64::MAX,
             chance: seed | 1,
@@ -221,6 +226,18 @@ impl<H> Accumulator<H> {
         })
     }
 
+    /// Marks the batch of the last appended record, which went to `partition`, as awaited by a caller. Returns whether
+    /// that made it ready earlier than the time that `next_ready_ms` last returned.
+    pub fn await_appended(&mut self, partition: i32, now_ms: i64) -> bool {
+        let queue = &mut self.topics[self.last_topic].queues[partition as usize];
+        queue.batches.back_mut().expect("a record was appended").is_awaited = true;
+        let is_earlier = self.in_flight_count == 0 && now_ms < self.backoff_until_ms;
+        if is_earlier {
+            self.backoff_until_ms = now_ms;
+        }
+        is_earlier
+    }
+
     /// Returns the sticky partition for a record without a key.
     fn stick(&mut self, index: usize, size_bytes: usize) -> usize {
         let topic = &mut self.topics[index];
@@ -242,10 +259,10 @@ impl<H> Accumulator<H> {
         topic.sticky
     }
 
-    fn ready_ms(&self, queue: &Queue<H>, flush: bool) -> Option<i64> {
+    fn ready_ms(&self, queue: &Queue<H>, flush: bool, is_idle: bool) -> Option<i64> {
         let batch = queue.batches.front().filter(|_| !queue.in_flight)?;
         let is_full = queue.batches.len() > 1 || batch.size_bytes() >= self.options.batch_bytes_max;
-        let lingers = !(is_full || flush || self.is_exhausted || batch.attempts > 0);
+        let lingers = !(is_full || flush || self.is_exhausted || batch.attempts > 0 || (is_idle && batch.is_awaited));
         let lingered_ms = if lingers {
             batch.created_ms + self.options.linger_ms
         } else {
@@ -256,11 +273,15 @@ impl<H> Accumulator<H> {
 
     /// Removes and returns the ready batches whose partitions have a leader. `flush` ignores the linger time.
     pub fn drain(&mut self, now_ms: i64, flush: bool) -> Vec<ProducerBatch<H>> {
-        let mut drained = Vec::new();
+        let (mut drained, is_idle) = (Vec::new(), self.in_flight_count == 0);
         for t in 0..self.topics.len() {
             for p in 0..self.topics[t].queues.len() {
                 let queue = &self.topics[t].queues[p];
-                if queue.leader_id < 0 || self.ready_ms(queue, flush).is_none_or(|ready_ms| ready_ms > now_ms) {
+                if queue.leader_id < 0
+                    || self
+                        .ready_ms(queue, flush, is_idle)
+                        .is_none_or(|ready_ms| ready_ms > now_ms)
+                {
                     continue;
                 }
                 drained.push(self.dispatch(t, p));
@@ -278,7 +299,7 @@ impl<H> Accumulator<H> {
         accepts: impl FnOnce(i32, usize) -> bool,
     ) -> Option<ProducerBatch<H>> {
         let queue = &self.topics[self.last_topic].queues[partition as usize];
-        let is_ready = self.ready_ms(queue, false)? <= now_ms;
+        let is_ready = self.ready_ms(queue, false, self.in_flight_count == 0)? <= now_ms;
         if !is_ready || !accepts(queue.leader_id, queue.batches[0].size_bytes()) {
             return None;
         }
@@ -293,6 +314,7 @@ impl<H> Accumulator<H> {
         batch.leader_id = queue.leader_id;
         queue.usual_bytes = batch.size_bytes().min(self.options.batch_bytes_max);
         queue.in_flight = true;
+        self.in_flight_count += 1;
         batch
     }
 
@@ -302,7 +324,7 @@ impl<H> Accumulator<H> {
         let queues = || self.topics.iter().flat_map(|topic| &topic.queues);
         let ready_ms = queues()
             .filter(|q| q.leader_id >= 0)
-            .filter_map(|q| self.ready_ms(q, flush))
+            .filter_map(|q| self.ready_ms(q, flush, self.in_flight_count == 0))
             .min();
         let expiry_ms = queues()
             .filter(|queue| !queue.in_flight)
@@ -326,8 +348,13 @@ impl<H> Accumulator<H> {
 
     /// Releases a drained batch after it was acknowledged or has failed.
     pub fn release(&mut self, batch: &ProducerBatch<H>) {
-        self.queue_of(batch).in_flight = false;
+        self.end_flight(batch);
         self.forget(batch);
+    }
+
+    fn end_flight(&mut self, batch: &ProducerBatch<H>) {
+        let was_in_flight = std::mem::take(&mut self.queue_of(batch).in_flight);
+        self.in_flight_count -= usize::from(was_in_flight);
     }
 
     fn forget(&mut self, batch: &ProducerBatch<H>) {
@@ -347,9 +374,8 @@ impl<H> Accumulator<H> {
             return Some(batch);
         }
         batch.not_before_ms = now_ms + backoff_ms;
-        let queue = self.queue_of(&batch);
-        queue.in_flight = false;
-        queue.batches.push_front(batch);
+        self.end_flight(&batch);
+        self.queue_of(&batch).batches.push_front(batch);
         None
     }
 
@@ -470,6 +496,20 @@ mod tests {
             (batches.len(), batches[0].record_count(), batches[0].leader_id),
             (1, 2, 1)
         );
+    }
+
+    #[test]
+    fn an_awaited_batch_lingers_only_while_another_is_in_flight() {
+        let mut out = accumulator(10);
+        add(&mut out, 1, 100);
+        assert!(out.await_appended(0, 100));
+        let first = out.drain(100, false);
+        assert_eq!((first.len(), out.next_ready_ms(false)), (1, None));
+        assert!(out.append("t", Some(1), &record(b""), 101, |_, _| 0).is_ok());
+        assert!(!out.await_appended(1, 101));
+        assert_eq!(out.next_ready_ms(false), Some(111));
+        out.release(&first[0]);
+        assert_eq!(out.drain(102, false).len(), 1);
     }
 
     #[test]

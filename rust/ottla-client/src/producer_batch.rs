@@ -31,6 +31,8 @@ pub struct ProducerBatch<H> {
     /// The time of the first append, in ms of the caller's clock.
     pub created_ms: i64,
     pub(crate) not_before_ms: i64,
+    /// Whether a caller waits for one of its records. The batch then lingers only while another batch is in flight.
+    pub(crate) is_awaited: bool,
     /// A serial number that increases with each new batch. Both halves of a split batch keep the original's number.
     pub(crate) serial: u64,
     pub(crate) numbering: Option<Numbering>,
@@ -54,6 +56,7 @@ impl<H> ProducerBatch<H> {
             attempts: 0,
             created_ms,
             not_before_ms: created_ms,
+            is_awaited: false,
             serial: 0,
             numbering: None,
             bytes,

@@ -20,6 +20,8 @@ const BATCH_BYTES_MAX: usize = 16 << 10;
 pub struct Loan<H> {
     node_id: i32,
     socket: RawFd,
+    /// Whether the connection has TLS. Its owner must then encrypt and write the request: see `take_unwritten`.
+    is_encrypted: bool,
     /// The request's header and its fields before the topics.
     prefix: Vec<u8>,
     /// The request in flight, if any.
@@ -36,10 +38,19 @@ pub struct Written<H> {
     pub rest: Vec<u8>,
 }
 
+/// What remains to be done for the batch that the last record was appended to.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Remaining {
+    /// The batch was written, or the background thread already knows when it is due.
+    Nothing,
+    /// The background thread must be woken.
+    Wake,
+    /// The request must be encrypted and written to this socket.
+    Encrypt(RawFd),
+}
+
 /// Sends the batch that the last record was appended to, if the batch is ready and `loans` has an idle connection to
 /// the partition's leader.
-///
-/// Returns false if the request was not written completely. The caller must then wake the background thread.
 pub fn write_at_once<H>(
     loans: &mut [Loan<H>],
     accumulator: &mut Accumulator<H>,
@@ -47,12 +58,12 @@ pub fn write_at_once<H>(
     compression: Compression,
     partition: i32,
     now_ms: i64,
-) -> bool {
+) -> Remaining {
     let is_free = |loan: &Loan<H>, node_id| loan.node_id == node_id && loan.written.is_none();
     let Some(mut batch) = accumulator.drain_appended(partition, now_ms, |leader_id, size_bytes| {
         size_bytes <= BATCH_BYTES_MAX && loans.iter().any(|loan| is_free(loan, leader_id))
     }) else {
-        return false;
+        return Remaining::Wake;
     };
     let loan = loans.iter_mut().find(|loan| is_free(loan, batch.leader_id));
     let loan = loan.expect("it was found above");
@@ -62,13 +73,22 @@ pub fn write_at_once<H>(
     };
     let frame = batch.request_frame(&loan.prefix, &options);
     let mut rest = frame.expect("a loan follows a batch that was compressed at the same level");
-    // SAFETY: the caller of `Loan::new` keeps the socket open.
-    let socket = unsafe { BorrowedFd::borrow_raw(loan.socket) };
-    // If this write fails, the background thread writes the whole request again and gets the same error.
-    rest.drain(..send(socket, &rest, SendFlags::DONTWAIT).unwrap_or(0));
-    let (is_whole, at) = (rest.is_empty(), Instant::now());
+    let remaining = if loan.is_encrypted {
+        Remaining::Encrypt(loan.socket)
+    } else {
+        // SAFETY: the caller of `Loan::new` keeps the socket open.
+        let socket = unsafe { BorrowedFd::borrow_raw(loan.socket) };
+        // If this write fails, the background thread writes the whole request again and gets the same error.
+        rest.drain(..send(socket, &rest, SendFlags::DONTWAIT).unwrap_or(0));
+        if rest.is_empty() {
+            Remaining::Nothing
+        } else {
+            Remaining::Wake
+        }
+    };
+    let at = Instant::now();
     loan.written = Some(Written { batch, at, rest });
-    is_whole
+    remaining
 }
 
 impl<H> Loan<H> {
@@ -76,10 +96,11 @@ impl<H> Loan<H> {
     ///
     /// # Safety
     /// `socket` must stay open until the `Loan` is dropped.
-    pub unsafe fn new(node_id: i32, socket: RawFd, prefix: Vec<u8>) -> Self {
+    pub unsafe fn new(node_id: i32, socket: RawFd, is_encrypted: bool, prefix: Vec<u8>) -> Self {
         Self {
             node_id,
             socket,
+            is_encrypted,
             prefix,
             written: None,
         }
@@ -88,6 +109,12 @@ impl<H> Loan<H> {
     /// Returns the socket's file descriptor.
     pub fn socket(&self) -> RawFd {
         self.socket
+    }
+
+    /// Returns the unwritten bytes of the request in flight, which the caller must write.
+    pub fn take_unwritten(&mut self) -> Vec<u8> {
+        let rest = self.written.as_mut().map(|written| std::mem::take(&mut written.rest));
+        rest.unwrap_or_default()
     }
 
     /// If `frame` acknowledges the request in flight, returns that request with its base offset and log append time.

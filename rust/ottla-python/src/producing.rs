@@ -10,7 +10,7 @@ use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 use ottla_client::accumulator::{Accumulator, AccumulatorOptions, ProducerBatch, Rejection};
 use ottla_client::sequences::Sequences;
-use ottla_io::loans::{Loan, write_at_once};
+use ottla_io::loans::{Loan, Remaining, write_at_once};
 use ottla_record::builder::{BatchOptions, NewRecord};
 use ottla_record::compression::{Codec, Compression};
 use pyo3::exceptions::{PyTypeError, PyValueError};
@@ -66,6 +66,7 @@ pub struct RecordAccumulator {
     unheard: Mutex<Vec<(Arc<Outcome>, i32)>>,
     is_interrupted: AtomicBool,
     on_earlier: Py<PyAny>,
+    on_unencrypted: Py<PyAny>,
     wait: Arc<Py<PyAny>>,
 }
 
@@ -87,6 +88,8 @@ struct Fields<'a, 'py> {
     timestamp_ms: Option<i64>,
     /// No more records follow in this call, so a batch that is due may be written at once.
     is_last: bool,
+    /// The caller waits for the acknowledgement next.
+    is_awaited: bool,
 }
 
 impl RecordAccumulator {
@@ -119,16 +122,21 @@ impl RecordAccumulator {
             headers: &headers,
         };
         let name = fields.topic.to_str()?;
-        let (taken, is_earlier) = {
+        let (taken, remaining) = {
             let mut inner = lock(&self.inner);
             let appended = inner.append(name, fields.partition, &record, now_ms, |_, partition| {
                 Outcome::new(fields.topic.clone().unbind(), partition, Arc::clone(&self.wait))
             });
             match appended {
                 Ok(appended) => {
-                    let (outcome, index, is_earlier) =
+                    let (outcome, index, mut is_earlier) =
                         (Arc::clone(appended.handle), appended.index, appended.is_earlier);
-                    let is_written = is_earlier && fields.is_last && {
+                    is_earlier |= fields.is_awaited && inner.await_appended(outcome.partition, now_ms);
+                    let remaining = if !is_earlier {
+                        Remaining::Nothing
+                    } else if !fields.is_last {
+                        Remaining::Wake
+                    } else {
                         let (loans, sequences) = (&mut lock(&self.loans), &mut lock(&self.sequences));
                         write_at_once(
                             loans,
@@ -139,13 +147,15 @@ impl RecordAccumulator {
                             now_ms,
                         )
                     };
-                    (Ok((outcome, index)), is_earlier && !is_written)
+                    (Ok((outcome, index)), remaining)
                 }
-                Err(refusal) => (Err(refusal), false),
+                Err(refusal) => (Err(refusal), Remaining::Nothing),
             }
         };
-        if is_earlier {
-            self.on_earlier.call0(py)?;
+        match remaining {
+            Remaining::Nothing => {}
+            Remaining::Wake => drop(self.on_earlier.call0(py)?),
+            Remaining::Encrypt(socket) => drop(self.on_unencrypted.call1(py, (socket,))?),
         }
         Ok(match taken {
             Ok((outcome, index)) => Ok((outcome, index, timestamp_ms)),
@@ -183,7 +193,7 @@ impl RecordAccumulator {
 impl RecordAccumulator {
     #[new]
     #[pyo3(signature = (*, compression, level, batch_bytes_max, memory_bytes_max, record_bytes_max, linger_ms,
-        delivery_timeout_ms, seed, on_earlier, wait))]
+        delivery_timeout_ms, seed, on_earlier, on_unencrypted, wait))]
     #[allow(clippy::too_many_arguments)] // keyword-only in Python
     fn new(
         compression: &str,
@@ -195,6 +205,7 @@ impl RecordAccumulator {
         delivery_timeout_ms: i64,
         seed: u64,
         on_earlier: Py<PyAny>,
+        on_unencrypted: Py<PyAny>,
         wait: Py<PyAny>,
     ) -> PyResult<Self> {
         let codec = Codec::from_name(compression).ok_or_else(|| {
@@ -220,6 +231,7 @@ impl RecordAccumulator {
             unheard: Mutex::new(Vec::new()),
             is_interrupted: AtomicBool::new(false),
             on_earlier,
+            on_unencrypted,
             wait: Arc::new(wait),
         })
     }
@@ -229,7 +241,8 @@ impl RecordAccumulator {
         lock(&self.inner).set_leaders(topic, &leader_ids);
     }
 
-    #[pyo3(signature = (topic, value, key, partition, headers, timestamp_ms, /))]
+    #[pyo3(signature = (topic, value, key, partition, headers, timestamp_ms, is_awaited = false, /))]
+    #[allow(clippy::too_many_arguments)] // the fields of a record
     fn append<'py>(
         &self,
         topic: &Bound<'py, PyString>,
@@ -238,6 +251,7 @@ impl RecordAccumulator {
         partition: Option<i32>,
         headers: Option<&Bound<'py, PyAny>>,
         timestamp_ms: Option<i64>,
+        is_awaited: bool,
     ) -> PyResult<Appended> {
         let fields = Fields {
             topic,
@@ -247,6 +261,7 @@ impl RecordAccumulator {
             headers,
             timestamp_ms,
             is_last: true,
+            is_awaited,
         };
         Ok(match self.take(&fields)? {
             Ok((outcome, index, timestamp_ms)) => Appended::Delivery(Delivery::new(outcome, index, 1, timestamp_ms)),
@@ -349,10 +364,16 @@ impl RecordAccumulator {
             .is_some_and(|batch| lock(&self.sequences).reset_sequences(batch, is_refused))
     }
 
-    fn lend(&self, node_id: i32, socket: i32, prefix: &[u8]) {
+    fn lend(&self, node_id: i32, socket: i32, is_encrypted: bool, prefix: &[u8]) {
         // SAFETY: the caller calls `reclaim`, which needs the GIL, before it closes the socket.
-        let loan = unsafe { Loan::new(node_id, socket, prefix.to_vec()) };
+        let loan = unsafe { Loan::new(node_id, socket, is_encrypted, prefix.to_vec()) };
         lock(&self.loans).push(loan);
+    }
+
+    fn take_unwritten(&self, socket: i32) -> Vec<u8> {
+        let mut loans = lock(&self.loans);
+        let loan = loans.iter_mut().find(|loan| loan.socket() == socket);
+        loan.map(Loan::take_unwritten).unwrap_or_default()
     }
 
     fn acknowledge_lent(&self, py: Python<'_>, socket: i32, frame: &[u8]) -> PyResult<Option<f64>> {
@@ -518,6 +539,7 @@ impl RecordAccumulator {
             headers: Some(&headers),
             timestamp_ms: field("timestamp_ms")?.extract()?,
             is_last: false,
+            is_awaited: false,
         };
         self.take(&fields)
     }
@@ -541,5 +563,6 @@ fn plain<'a, 'py>(
         headers: None,
         timestamp_ms: None,
         is_last: false,
+        is_awaited: false,
     }
 }

@@ -6,6 +6,7 @@ import random
 import signal
 import socket
 import threading
+import time
 from collections.abc import Iterator
 from contextlib import suppress
 from typing import Any
@@ -52,6 +53,24 @@ def test_a_record_is_sent_while_the_client_thread_cannot_run(broker: EmbeddedBro
             assert delivery.wait().offset == offset
         assert producer.statistics().requests["PRODUCE"].count == 3
     broker.assert_records(topic, ["first", "next", "next"], timeout_s=60)
+
+
+def test_send_and_wait_lingers_only_if_linger_ms_is_set(
+    broker: EmbeddedBroker, topic: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("ottla.client._producer.producer.LINGER_MS", 100_000)
+    with sync.Producer(broker.bootstrap_servers) as producer:
+        began_s, lingering = time.monotonic(), producer.send(topic, b"other", partition=1)
+        for _ in range(3):
+            producer.send_and_wait(topic, b"awaited", partition=0)
+        assert time.monotonic() - began_s < 50
+        assert not lingering.is_done
+        assert producer._core._sender._loans
+    with sync.Producer(broker.bootstrap_servers, linger_ms=100) as producer:
+        began_s = time.monotonic()
+        for _ in range(2):
+            producer.send_and_wait(topic, b"awaited")
+        assert time.monotonic() - began_s > 0.19
 
 
 def test_errors_and_lost_responses_are_handled_as_usual(broker: EmbeddedBroker, topic: str) -> None:

@@ -17,7 +17,7 @@ from ottla._protocol.messages.api_versions import ApiVersionsRequest, ApiVersion
 from ottla._protocol.versions import API_VERSIONS, ApiKey
 from ottla.client._network.core.wire import Wire, WireError
 from ottla.client._network.errors import ConnectionLost, NotKafka, WrongBroker
-from ottla.client._network.thread import log, resolve
+from ottla.client._network.thread import client_thread, log, resolve
 from ottla.errors import ErrorCode, KafkaError
 
 if TYPE_CHECKING:
@@ -47,8 +47,14 @@ class Borrower(Protocol):
     version: int
     timeout_ms: int
 
-    def begin(self, socket: int, header: bytes) -> None:
-        """Start the loan. The borrower may write to `socket` until `end`, and uses `header` for its first request."""
+    def begin(self, socket: int, is_encrypted: bool, header: bytes) -> None:
+        """Start the loan. The borrower may write to `socket` until `end`, and uses `header` for its first request.
+
+        If the connection is encrypted, the borrower calls `Connection.write_borrowed` instead of writing.
+        """
+
+    def take_unwritten(self, socket: int) -> bytes:
+        """Return the unwritten bytes of the request in flight, which then count as written."""
 
     def receive(self, socket: int, data: bytes) -> OnResponse | None:
         """Consume one complete, successful response and return the follow-up callback; otherwise `None`."""
@@ -81,6 +87,8 @@ class Connection(asyncio.BufferedProtocol):
         """The deadline of the oldest request, counted from the previous response."""
         self._timer: asyncio.TimerHandle | None = None
         self.versions: dict[int, tuple[int, int]] = {}
+        self._chosen: dict[tuple[ApiKey, int | None], int] = {}
+        """The results of `version`."""
         self.is_closed: bool = False
         self._reason = ""
         self._response_count = 0
@@ -96,6 +104,8 @@ class Connection(asyncio.BufferedProtocol):
 
     def version(self, api: ApiKey, *, at_most: int | None = None) -> int:
         """The highest version that both sides speak. Raises KafkaError UNSUPPORTED_VERSION."""
+        if (best := self._chosen.get((api, at_most))) is not None:
+            return best
         low, high = API_VERSIONS[api]
         low = max(low, _VERSIONS_MIN.get(api, 0))
         peer_low, peer_high = self.versions.get(api, (0, -1))
@@ -105,6 +115,7 @@ class Connection(asyncio.BufferedProtocol):
             if 0 <= peer_high < low:
                 text += f" in version {low} or later, only up to {peer_high}: the broker is too old"
             raise KafkaError(ErrorCode.UNSUPPORTED_VERSION, text)
+        self._chosen[api, at_most] = best
         return best
 
     @property
@@ -116,7 +127,8 @@ class Connection(asyncio.BufferedProtocol):
         """Send a request. A timeout closes the connection. Raises `ConnectionLost`."""
         if self.is_closed:
             raise ConnectionLost(self._reason)
-        self.reclaim()
+        if self._borrower is not None:
+            self.reclaim()
         frame = self._wire.request(api, version, message)[1]
         self._pending.append((api, timeout_ms, on_response))
         if len(self._pending) == 1:
@@ -124,18 +136,30 @@ class Connection(asyncio.BufferedProtocol):
         self._transport.write(frame)
 
     def lend(self, borrower: Borrower) -> None:
-        """Let `borrower` write the next request, if the connection is idle and without TLS.
+        """Let `borrower` write the next request, if the connection is idle.
 
         Any other use of the connection ends the loan, and so do bytes that the borrower does not take.
         """
-        if self._pending or self._borrower or self.is_closed or self._socket < 0:
+        if self._pending or self._borrower or self.is_closed:
             return
         if self._security is not None and self._loop.time() + 2 * LOAN_S > self._authenticate_again_s:
             return
         self._borrower = borrower
-        borrower.begin(self._socket, self._wire.header(borrower.api, borrower.version))
+        borrower.begin(self._socket, self._is_encrypted, self._wire.header(borrower.api, borrower.version))
         if self._loan_timer is None:
             self._loan_timer = self._loop.call_later(min(LOAN_S, borrower.timeout_ms / 1000), self._renew_loan)
+
+    def write_borrowed(self, socket: int) -> None:
+        """Write the borrower's request if `socket` is this connection's. Hold the client thread's lock."""
+        if self._borrower is None or socket != self._socket:
+            return
+        try:
+            self._transport.write(self._borrower.take_unwritten(socket))
+            if self._transport.is_closing() or self._transport.get_write_buffer_size():
+                client_thread().call_soon(self.reclaim)  # the client thread must wake up to do the rest
+        except BaseException:  # after Ctrl-C it is unknown how much was written
+            client_thread().call_soon(partial(self.close, "was disconnected, because a write was interrupted"))
+            raise
 
     def reclaim(self) -> None:
         """End any loan. The borrower's request in flight becomes an ordinary request."""
@@ -258,7 +282,8 @@ class Connection(asyncio.BufferedProtocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)
-        self._socket = -1 if transport.get_extra_info("sslcontext") else transport.get_extra_info("socket").fileno()
+        self._socket = transport.get_extra_info("socket").fileno()
+        self._is_encrypted = transport.get_extra_info("ssl_object") is not None
 
     def get_buffer(self, sizehint: int) -> memoryview:
         return self._wire.free_space()

@@ -72,6 +72,7 @@ class ClientThread:
         self.lock: threading.RLock = _InterruptibleLock() if sys.version_info[:2] == (3, 14) else threading.RLock()
         self._selector = _unlocking_selector(self.lock)
         self.loop: asyncio.AbstractEventLoop = asyncio.SelectorEventLoop(self._selector)
+        self.loop.set_debug(False)  # it would reject the calls of other threads that hold the lock
         self._tasks: set[asyncio.Task[None]] = set()
         # Raise glibc's mmap threshold by allocating and freeing one large buffer, whose pages are never touched. glibc
         # then reuses freed buffers up to this size, so the kernel need not zero new pages for every request and

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import dataclasses
 import random
 import time
 import weakref
@@ -16,9 +15,7 @@ import anyio
 
 from ottla._common.topic_partition import TopicPartition
 from ottla._native import Delivery, RecordAccumulator
-from ottla._schemas.framing import without_ids
-from ottla._schemas.pending import DEFERS, SchemaPending
-from ottla._schemas.subjects import subject_for
+from ottla._schemas.pending import SchemaPending
 from ottla.client._base import Client
 from ottla.client._configuration import PRODUCER, accepts_config
 from ottla.client._deferred import wait_for_schema
@@ -29,6 +26,7 @@ from ottla.client._network.thread import call, check_may_wait, client_thread, lo
 from ottla.client._producer.at_exit import open_producers
 from ottla.client._producer.deliveries import Deliveries, DeliveryWaits
 from ottla.client._producer.sender import Sender
+from ottla.client._producer.serializing import Serializers
 from ottla.client._producer.transaction import ProducerTransactions, Transaction
 from ottla.client._records import Headers, K, OffsetAndMetadata, ProducerRecord, RecordMetadata, V, check_timestamp
 from ottla.client._security_settings import SecuritySettings
@@ -42,6 +40,7 @@ Compression = Literal["none", "gzip", "snappy", "lz4", "zstd"]
 Row = tuple[str, int | None, bytes | None, bytes | None, int, Headers]
 """A whole record as a plain tuple: topic, partition, key, value, timestamp_ms, headers."""
 
+LINGER_MS = 5
 YIELD_BYTES = 1024 * 1024
 """Above this many buffered bytes, a blocking caller yields to the client thread at each checkpoint."""
 ABORT_TIMEOUT_MS = 5_000
@@ -76,7 +75,7 @@ class Producer(Client, Generic[K, V]):
         enable_idempotence: bool | None = None,
         compression_type: Compression = "none",
         compression_level: int | None = None,
-        linger_ms: int = 5,
+        linger_ms: int | None = None,
         batch_size: int = 256 * 1024,
         buffer_memory_bytes: int = 32 * 1024 * 1024,
         max_request_size: int = 64 * 1024 * 1024,
@@ -101,7 +100,8 @@ class Producer(Client, Generic[K, V]):
             enable_idempotence: Write a retried batch only once (KIP-98). Enabled by default with `acks="all"`.
             compression_type: The codec for batches.
             compression_level: The codec's level (KIP-390). `None` uses its default.
-            linger_ms: Maximum time a batch waits for more records.
+            linger_ms: Maximum time a batch waits for more records. With `None` it is 5, but the batch of a
+                `send_and_wait` waits only while another batch is in flight.
             batch_size: A batch of this many bytes is sent at once.
             buffer_memory_bytes: Limit for unacknowledged records. `send` waits while it is reached.
             max_request_size: Records with more bytes are rejected at once. The topic's `max.message.bytes` also
@@ -129,10 +129,7 @@ class Producer(Client, Generic[K, V]):
             raise ValueError("a transactional producer must be idempotent")
         self._transactional_id, self._transaction_timeout_ms = transactional_id, transaction_timeout_ms
         self._transactions: ProducerTransactions | None = None
-        self._key_serializer, self._value_serializer = key_serializer, value_serializer
-        self._key_for_topic = getattr(key_serializer, "for_topic", None)
-        self._value_for_topic = getattr(value_serializer, "for_topic", None)
-        self._serializes = key_serializer is not None or value_serializer is not None
+        self._serializers = Serializers(key_serializer, value_serializer)
         self._is_plain = False
         """Neither serializers nor tracing are in use. `_send_slow_path` rechecks this at least every millisecond."""
         self._max_block_ms = max_block_ms
@@ -142,6 +139,7 @@ class Producer(Client, Generic[K, V]):
             "metadata_max_age_ms": metadata_max_age_ms,
         }
         self._buffer_memory_bytes = buffer_memory_bytes
+        self._hurries, linger_ms = linger_ms is None, LINGER_MS if linger_ms is None else linger_ms
         if delivery_timeout_ms <= linger_ms:
             raise ValueError(f"delivery_timeout_ms={delivery_timeout_ms} must be greater than linger_ms")
         if buffer_memory_bytes < 1:
@@ -162,6 +160,7 @@ class Producer(Client, Generic[K, V]):
             delivery_timeout_ms=delivery_timeout_ms,
             seed=random.getrandbits(64),
             on_earlier=partial(Producer._on_earlier, weak),
+            on_unencrypted=partial(Producer._on_unencrypted, weak),
             wait=partial(self._wait_for, self._waits),
         )
         self._append: Callable[..., Delivery | str] = _closed_append
@@ -179,7 +178,7 @@ class Producer(Client, Generic[K, V]):
             self._accumulator,
             acks=self._acks,
             idempotent=self._idempotent,
-            lingers=self._lingers,
+            borrows=not self._lingers,
             delivery_timeout_ms=self._delivery_timeout_ms,
             transactional_id=self._transactional_id,
             **self._tuning,
@@ -276,61 +275,33 @@ class Producer(Client, Generic[K, V]):
         return await self._send_slow_path(topic, value, key, partition, headers, timestamp_ms)
 
     async def _send_slow_path(
-        self, topic: str, value: object, key: object, partition: int | None, headers: Headers, timestamp_ms: int | None
+        self,
+        topic: str,
+        value: object,
+        key: object,
+        partition: int | None,
+        headers: Headers,
+        timestamp_ms: int | None,
+        hurries: bool = False,
     ) -> Delivery:
         check_timestamp(timestamp_ms)
-        while self._serializes:
+        while self._serializers.is_needed:
             try:
-                key, value = self._serialize(topic, key, value)
+                key, value = self._serializers.pair(topic, key, value)
                 break
             except SchemaPending as raised:
                 pending = raised
             await wait_for_schema(pending)
-        headers = headers and without_ids(headers, self._key_for_topic, self._value_for_topic)
+        headers = headers and self._serializers.headers(headers)
         if traces := is_tracing():
             headers = traced(topic, headers)
-        self._is_plain = not (traces or self._serializes)
-        while isinstance(taken := self._append(topic, value, key, partition, headers, timestamp_ms), str):
+        self._is_plain = not (traces or self._serializers.is_needed)
+        if hurries:
+            self._open_sender.borrows = True
+            self._on_checkpoint()  # the wait for the acknowledgement yields to other tasks
+        while isinstance(taken := self._append(topic, value, key, partition, headers, timestamp_ms, hurries), str):
             await self._prepare(taken, topic, partition)
         return taken
-
-    def _serialize(self, topic: str | None, key: Any, value: Any) -> tuple[Any, Any]:
-        """Apply the serializers. Raises `SchemaPending` if one must query a schema registry first."""
-        token = DEFERS.set(True)
-        try:
-            if key is not None and self._key_serializer is not None:
-                for_topic = self._key_for_topic
-                key = (
-                    for_topic(subject_for(topic, is_key=True), key)
-                    if topic and for_topic
-                    else self._key_serializer(key)
-                )
-            if value is not None and self._value_serializer is not None:
-                for_topic = self._value_for_topic
-                value = for_topic(subject_for(topic), value) if topic and for_topic else self._value_serializer(value)
-        finally:
-            DEFERS.reset(token)
-        return key, value
-
-    def _serialized(
-        self, records: Iterator[Any], topic: str | None, held: list[tuple[Any, SchemaPending]]
-    ) -> Iterator[object]:
-        """Serialize records up to the first that waits for a schema, which is put in `held`."""
-        for record in records:
-            try:
-                if isinstance(record, ProducerRecord):
-                    key, value = self._serialize(record.topic or topic, record.key, record.value)
-                    headers = record.headers and without_ids(record.headers, self._key_for_topic, self._value_for_topic)
-                    yield dataclasses.replace(record, key=key, value=value, headers=headers)
-                elif topic is None:
-                    yield record  # a `Row` holds bytes
-                elif type(record) is tuple and len(record) == 2:
-                    yield self._serialize(topic, *record)
-                else:
-                    yield self._serialize(topic, None, record)
-            except SchemaPending as pending:
-                held.append((record, pending))
-                return
 
     async def send_and_wait(
         self,
@@ -350,9 +321,13 @@ class Producer(Client, Generic[K, V]):
         Raises:
             KafkaError: The record was not written.
         """
-        delivery = await self.send(
-            topic, value, key=key, partition=partition, headers=headers, timestamp_ms=timestamp_ms
-        )
+        record = topic, value, key, partition, headers, timestamp_ms, self._hurries
+        try:
+            taken = self._is_plain and (timestamp_ms is None or timestamp_ms >= 0) and self._append(*record)
+            delivery = taken if type(taken) is Delivery else await self._send_slow_path(*record)
+        except BaseException:
+            self._on_interrupted()
+            raise
         return await self._waits.metadata(delivery)
 
     async def send_many(
@@ -374,14 +349,14 @@ class Producer(Client, Generic[K, V]):
             KafkaError: As for `send`. Records that were already enqueued are still sent.
         """
         source: Iterator[Any] = iter(records)
-        if not self._serializes:
+        if not self._serializers.is_needed:
             return await self._send_all(source, topic)
         held: list[tuple[Any, SchemaPending]] = []
-        deliveries = await self._send_all(self._serialized(source, topic, held), topic)
+        deliveries = await self._send_all(self._serializers.records(source, topic, held), topic)
         while held:
             record, pending = held.pop()
             await wait_for_schema(pending)
-            await self._send_all(self._serialized(chain([record], source), topic, held), topic, deliveries)
+            await self._send_all(self._serializers.records(chain([record], source), topic, held), topic, deliveries)
         return deliveries
 
     async def _send_all(
@@ -513,9 +488,7 @@ class Producer(Client, Generic[K, V]):
             if is_blocking() and self._accumulator.buffered_bytes > YIELD_BYTES:
                 time.sleep(0)  # noqa: ASYNC251  # there is no event loop that would release the GIL
             await checkpoint()
-            if self._waits.has_settled:
-                self._raise_unreported()
-            self._accumulator.on_checkpoint()
+            self._on_checkpoint()
         elif rejection == "failure":
             self._raise_unreported()
         elif rejection == "memory":
@@ -530,6 +503,11 @@ class Producer(Client, Generic[K, V]):
         else:
             text = f"a record for {topic} has more than max_request_size={self._max_request_size} bytes"
             raise KafkaError(ErrorCode.MESSAGE_TOO_LARGE, text)
+
+    def _on_checkpoint(self) -> None:
+        if self._waits.has_settled:
+            self._raise_unreported()
+        self._accumulator.on_checkpoint()
 
     async def _wait_for_memory(self, sender: Sender) -> None:
         began_s = time.monotonic()
@@ -565,6 +543,9 @@ class Producer(Client, Generic[K, V]):
 
     def _on_earlier(self) -> None:
         self._sender.wake()
+
+    def _on_unencrypted(self, socket: int) -> None:
+        self._sender.write_lent(socket)
 
     def _on_interrupted(self) -> None:
         """Wake the sender after Ctrl-C, which may have interrupted the accumulator's one call of `_on_earlier`."""

@@ -45,7 +45,7 @@ _LOST_STATE = frozenset(
 
 
 class _Loan:
-    """A leader connection lent to the accumulator, so that `send` writes directly when `linger_ms` is 0."""
+    """A leader connection lent to the accumulator, so that the caller writes a batch that does not linger."""
 
     api = ApiKey.PRODUCE
 
@@ -55,8 +55,11 @@ class _Loan:
         self.timeout_ms: int = sender._network.request_timeout_ms
         self._fields = struct.pack(">bhi", 0, sender._acks, self.timeout_ms)  # 0: no transactional id
 
-    def begin(self, socket: int, header: bytes) -> None:
-        self._sender._accumulator.lend(self._node_id, socket, header + self._fields)
+    def begin(self, socket: int, is_encrypted: bool, header: bytes) -> None:
+        self._sender._accumulator.lend(self._node_id, socket, is_encrypted, header + self._fields)
+
+    def take_unwritten(self, socket: int) -> bytes:
+        return self._sender._accumulator.take_unwritten(socket)
 
     def receive(self, socket: int, data: bytes) -> OnResponse | None:
         sender = self._sender
@@ -85,7 +88,7 @@ class Sender:
         *,
         acks: int,
         idempotent: bool,
-        lingers: bool,
+        borrows: bool,
         delivery_timeout_ms: int,
         transactional_id: str | None,
         retries: int,
@@ -101,9 +104,10 @@ class Sender:
         self.producer_id: int = -1
         self.producer_epoch: int = -1
         self._identifying = asyncio.Lock()
-        self._lingers = lingers
+        self.borrows: bool = borrows
+        """Whether to borrow idle connections. That helps only batches that do not linger."""
         self._loans: dict[int, _Loan] = {}
-        """By node id. Only a producer without lingering and without transactions has any."""
+        """By node id. A transactional producer has none."""
         self._in_flight: set[PendingBatch] = set()
         self._topics: set[str] = set()
         self._refreshing = False
@@ -126,6 +130,12 @@ class Sender:
     def wake(self) -> None:
         """Schedule a check of the accumulator. Thread-safe."""
         self._thread.call_soon(self._on_wake)
+
+    def write_lent(self, socket: int) -> None:
+        """Encrypt and write the request that the accumulator has built for a lent connection. Thread-safe."""
+        with self._thread.lock:
+            for loan in self._loans.values():
+                loan.connection.write_borrowed(socket)
 
     def _on_wake(self) -> None:
         self._reclaim()  # a direct socket write by `send` may have written only part of its request
@@ -290,7 +300,7 @@ class Sender:
         on_response = partial(self._on_response, batches)
         try:
             request, node_id = self._request(batches), batches[0].leader_id
-            if not self._lingers and self._transactional_id is None:
+            if self.borrows and self._transactional_id is None:
                 self._register_loan(connection, node_id)
             self._network.submit(
                 connection, node_id, ApiKey.PRODUCE, request, on_response, version_max=PRODUCE_VERSION_MAX
