@@ -6,6 +6,7 @@ from collections.abc import Callable
 from typing import Any
 
 import anyio
+import anyio.abc
 import anyio.lowlevel
 import pytest
 
@@ -20,7 +21,7 @@ from ottla._protocol.messages.offset_for_leader_epoch import (
 from ottla._protocol.versions import ApiKey
 from ottla.client._consumer.core.fetch_session import FetchPosition, FetchSession
 from ottla.client._consumer.core.subscription import OffsetReset, Subscription
-from ottla.client._consumer.fetcher import Fetcher, FetchOptions
+from ottla.client._consumer.fetcher import EARLY_BYTES_MAX, Fetcher, FetchOptions
 from ottla.client._network.core.cluster import Broker, ClusterView, PartitionView, TopicView
 from ottla.errors import ErrorCode, KafkaError
 
@@ -72,6 +73,7 @@ class Brokers:
     """A fake network of two brokers. The first leads `P`."""
 
     request_timeout_ms = 1_000
+    tasks: anyio.abc.TaskGroup
 
     def __init__(self, answer: Callable[[int, ApiKey, Any], Any], leader_epoch: int = 1) -> None:
         partition = PartitionView(1, leader_epoch, (1, 2), (1, 2), ())
@@ -86,6 +88,15 @@ class Brokers:
         await anyio.lowlevel.checkpoint()
         self.asked.append((node_id, api))
         return self._answer(node_id, api, message)
+
+    def ready(self, node_id: int, api: ApiKey) -> object:
+        return self
+
+    def submit(self, _: object, node_id: int, api: ApiKey, message: Any, then: Any, **__: object) -> None:
+        async def exchange() -> None:
+            then(await self.send(node_id, api, message))
+
+        self.tasks.start_soon(exchange)
 
 
 async def fetch(brokers: Brokers, subscription: Subscription, reset: OffsetReset = OffsetReset.EARLIEST) -> list[int]:
@@ -102,6 +113,7 @@ async def fetch(brokers: Brokers, subscription: Subscription, reset: OffsetReset
     )
     with anyio.fail_after(10):
         async with anyio.create_task_group() as tasks:
+            brokers.tasks = tasks
             fetcher = Fetcher(
                 brokers,  # type: ignore[arg-type]
                 tasks,
@@ -190,6 +202,76 @@ async def test_records_that_a_new_leader_lost_are_not_skipped_silently() -> None
         await fetch(Brokers(truncated_at(3), leader_epoch=3), reading(5, leader_epoch=1), OffsetReset.NONE)
 
 
+class Tail:
+    """A fetcher at the end of a log. The test responds to each fetch by hand."""
+
+    def __init__(self, *, is_polling: bool = True) -> None:
+        self.subscription, self.brokers = reading(5), Brokers(lambda *_: None)
+        self.offsets: list[int] = []
+        self.brokers.submit = self._submit  # type: ignore[method-assign, assignment]
+        self.fetcher = Fetcher(
+            self.brokers,  # type: ignore[arg-type]
+            None,  # type: ignore[arg-type]
+            self.subscription,
+            FetchOptions(**LIMITS, reset=OffsetReset.NONE),
+            on_event=lambda _: self.fetcher.start(include_buffered=False),
+            on_stale_metadata=list,
+            is_polling=lambda: is_polling,
+        )
+        self.fetcher.start()
+
+    def _submit(self, _: object, __: int, ___: ApiKey, request: FetchRequest, then: Any, **____: object) -> None:
+        self.offsets.append(named(request)[0][1])
+        self._then = then
+
+    def respond(self, value: bytes = b"v", *, lag: int = 0) -> None:
+        records = _native.build_batch([(None, value, 0, ())], base_offset=self.offsets[-1])
+        data = PartitionData(partition_index=0, high_watermark=self.offsets[-1] + 1 + lag, records=records)
+        self._then(FetchResponse(responses=(FetchableTopicResponse(topic="t", partitions=(data,)),)))
+
+    def poll(self) -> tuple[list[int], bool]:
+        """Return the offsets of the records, and whether the client thread had to be woken."""
+        self.subscription.is_changed = False
+        offsets = [record.offset for record in self.subscription.take(records_max=10)]
+        if self.subscription.is_changed:
+            self.fetcher.start()
+        return offsets, self.subscription.is_changed
+
+
+def test_a_small_response_at_the_end_of_the_log_is_followed_by_an_early_fetch() -> None:
+    tail = Tail()
+    for offset in (5, 6):
+        tail.respond()
+        assert tail.offsets[-1] == offset + 1
+        assert tail.poll() == ([offset], False)
+    for other, value, lag in ((tail, bytes(EARLY_BYTES_MAX), 0), (tail, b"v", 1), (Tail(is_polling=False), b"v", 0)):
+        offset = other.offsets[-1]
+        other.respond(value, lag=lag)
+        assert other.offsets[-1] == offset
+        assert other.poll() == ([offset], True)
+
+
+def test_the_response_to_an_early_fetch_does_not_replace_buffered_records() -> None:
+    tail = Tail()
+    tail.respond()
+    tail.respond()
+    assert (tail.offsets, tail.poll()) == ([5, 6, 6], ([5], True))
+    tail.respond()
+    assert tail.poll() == ([6], False)
+
+
+def test_an_early_fetch_ends_with_a_seek_or_new_metadata() -> None:
+    tail = Tail()
+    tail.respond()
+    tail.subscription.seek(P, 2)
+    tail.respond()
+    assert (tail.poll()[0], tail.offsets) == ([], [5, 6, 2])
+    tail.brokers.view.topics = dict(tail.brokers.view.topics)
+    tail.respond()
+    assert tail.offsets == [5, 6, 2]  # a new leader must first confirm the buffered record
+    assert tail.poll() == ([2], True)
+
+
 async def test_fetching_does_not_visit_quiet_partitions(monkeypatch: pytest.MonkeyPatch) -> None:
     requests: list[FetchRequest] = []
     visited: list[int] = []
@@ -211,6 +293,7 @@ async def test_fetching_does_not_visit_quiet_partitions(monkeypatch: pytest.Monk
     options = FetchOptions(**LIMITS, reset=OffsetReset.NONE)
     with anyio.fail_after(10):
         async with anyio.create_task_group() as tasks:
+            brokers.tasks = tasks
             fetcher = Fetcher(brokers, tasks, subscription, options, on_event=lambda _: None, on_stale_metadata=list)  # type: ignore[arg-type]
             for offset in range(6):
                 if offset == 2:

@@ -242,10 +242,11 @@ class Consumer(ConsumerBase, Generic[K, V]):
         while not (records := await self.poll(max_records=1 if self._decoder.is_needed else None)):
             pass
         rest: list[Any] = records[1:]
-        with self._lock:
-            self._subscription.put_back(rest)
-            if self._decoder.is_needed:
-                self._subscription.read_ahead(self._max_poll_records)
+        if rest or self._decoder.is_needed:
+            with self._lock:
+                self._subscription.put_back(rest)
+                if self._decoder.is_needed:
+                    self._subscription.read_ahead(self._max_poll_records)
         return records[0]
 
     def _next_unread(self) -> ConsumerRecord[Any, Any] | None:

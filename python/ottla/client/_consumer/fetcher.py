@@ -4,22 +4,26 @@ Before reading from a new leader, the position is validated, because an unclean 
 (KIP-320). Fetches identify topics by id (KIP-516), so that a position is never applied to a recreated topic.
 
 Each partition is routed to a broker when its state or the metadata changes. A fetch visits no other partition.
+
+A waiting `poll` empties a small buffer at once. At the end of the log, the next fetch is therefore sent *early*, before
+`poll` wakes, which saves `poll` from waking this thread. If the buffer is not empty by its response, that is discarded.
 """
 
 from __future__ import annotations
 
 import math
 import time
-import uuid
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
+from functools import partial
+from operator import itemgetter
 
 import anyio
 
 from ottla._common.topic_partition import TopicPartition
 from ottla._native import FetchedRecords
-from ottla._protocol.messages.fetch import FetchResponse
+from ottla._protocol.messages.fetch import FetchResponse, PartitionData
 from ottla._protocol.messages.offset_for_leader_epoch import OffsetForLeaderEpochResponse
 from ottla._protocol.versions import ApiKey
 from ottla.client._consumer.core.fetch_session import LOST, FetchPosition, FetchSession
@@ -39,6 +43,8 @@ HELD_WAIT_MS = 20
 """Maximum fetch wait at a broker whose other partitions are held back and may need a fetch at any time."""
 AHEAD_BYTES_MAX = 32 << 20
 """How much is decompressed ahead of `poll`, over all partitions. `poll` decompresses the rest when it needs it."""
+EARLY_BYTES_MAX = 16 << 10
+"""After a partition has returned more than this, its next fetch waits until `poll` has taken the records."""
 PREFERRED_REPLICA_MS = 300_000
 """How long to read from a preferred replica before checking with the leader again."""
 
@@ -75,12 +81,13 @@ class Fetcher:
         subscription: Subscription,
         options: FetchOptions,
         *,
-        on_event: Callable[[KafkaError | None], None],
+        on_event: Callable[[Exception | None], None],
         on_stale_metadata: Callable[[], None],
+        is_polling: Callable[[], bool] = bool,
     ) -> None:
         self._network, self._tasks = network, tasks
         self._subscription, self._options = subscription, options
-        self._on_event, self._on_stale_metadata = on_event, on_stale_metadata
+        self._on_event, self._on_stale_metadata, self._is_polling = on_event, on_stale_metadata, is_polling
         self._fetching: set[int] = set()
         self._sources: defaultdict[int, _Source] = defaultdict(_Source)
         self._routes: dict[TopicPartition, _Source] = {}
@@ -107,18 +114,18 @@ class Fetcher:
         buffered: set[int | None] = set()
         held: set[int | None] = set()
         for at, state in self._subscription.buffered.items():
-            if not state.paused:
+            if not state.paused and not state.is_fetched_early:
                 source_id = self._preferred[at][0] if at in self._preferred else view.leader(at)
                 (held if state.is_held else buffered).add(source_id)
         for leader, partitions in unvalidated.items():
             if leader not in self._fetching:
                 self._fetching.add(leader)
                 self._tasks.start_soon(self._validate, leader, partitions)
-        for node_id, source in self._sources.items():
+        for node_id, source in self._sources.copy().items():
             if source.wanted and node_id not in self._fetching and (include_buffered or node_id not in buffered):
                 self._fetching.add(node_id)
                 wait_ms = 0 if node_id in buffered else HELD_WAIT_MS if node_id in held else self._options.max_wait_ms
-                self._tasks.start_soon(self._fetch, node_id, min(wait_ms, self._options.max_wait_ms))
+                self._fetch(node_id, source, min(wait_ms, self._options.max_wait_ms))
 
     def _update_routes(self) -> dict[int, list[TopicPartition]]:
         """Route the partitions that have changed. Return those whose position must be validated, by leader."""
@@ -134,6 +141,7 @@ class Fetcher:
         unvalidated: dict[int, list[TopicPartition]] = {}
         for at in due:
             if at in states:
+                states[at].is_fetched_early = False
                 self._check_topic_id(at, states[at])
             state, leader, topic_id = states.get(at), view.leader(at), view.topic_id(at.topic)
             if state is None or not state.is_fetchable:
@@ -190,18 +198,17 @@ class Fetcher:
         self._preferred.pop(partition, None)
         return leader
 
-    async def _fetch(self, node_id: int, wait_ms: int) -> None:
-        options, source, states = self._options, self._sources[node_id], self._subscription.partitions
-        self._update_routes()  # the application may have sought since this task was started
-        if not source.wanted:
-            self._fetching.discard(node_id)
-            self._on_event(None)
+    def _fetch(self, node_id: int, source: _Source, wait_ms: int) -> None:
+        network, options, session = self._network, self._options, source.session
+        if (connection := network.ready(node_id, ApiKey.FETCH)) is None:
+            self._tasks.start_soon(self._connect, node_id, source)
             return
-        session, changed, source.changed = source.session, source.changed, {}
-        if any(at in session.known and at in source.wanted and states[at].high_watermark < 0 for at in changed):
-            # A partition was reassigned. Reset the session, because an incremental fetch omits an unchanged high
-            # watermark.
-            session.on_lost()
+        changed, source.changed = source.changed, {}
+        for at in changed:
+            if at in source.wanted and self._subscription.partitions[at].high_watermark < 0 and at in session.known:
+                # A partition was reassigned. Reset the session, because an incremental fetch omits an unchanged high
+                # watermark.
+                session.on_lost()
         request = session.request(
             source.wanted,
             changed,
@@ -212,29 +219,50 @@ class Fetcher:
             read_committed=options.read_committed,
             rack=options.rack,
         )
-        wanted, names = session.known, session.names
-        version_max = FETCH_VERSION_MAX if None in names else FETCH_VERSION_BY_ID
-        error: KafkaError | None = None
-        is_applied = False
+        on_response = partial(self._on_response, node_id, source)
+        version_max = FETCH_VERSION_MAX if None in session.names else FETCH_VERSION_BY_ID
+        limit_ms = options.max_wait_ms + network.request_timeout_ms
         try:
-            limit_ms = options.max_wait_ms + self._network.request_timeout_ms
-            response = await self._network.send(
-                node_id, ApiKey.FETCH, request, version_max=version_max, timeout_ms=limit_ms
+            network.submit(
+                connection, node_id, ApiKey.FETCH, request, on_response, version_max=version_max, timeout_ms=limit_ms
             )
+        except Exception as error:
+            on_response(error)
+
+    async def _connect(self, node_id: int, source: _Source) -> None:
+        try:
+            await self._network.connection(node_id, ApiKey.FETCH)
+        except Exception as error:
+            self._on_response(node_id, source, error)
+        else:
+            self._finish(node_id)
+
+    def _on_response(self, node_id: int, source: _Source, response: FetchResponse | Exception) -> None:
+        session = source.session
+        try:
+            if isinstance(response, Exception):
+                raise response
             session.on_response(response)
-            has_only_errors = response.error_code not in LOST and not self._on_fetched(response, wanted, names)
-            is_applied = True
-            if has_only_errors:
-                await anyio.sleep(RETRY_BACKOFF_MS / 1000)
+            has_only_errors = response.error_code not in LOST and not self._on_fetched(response, source)
         except ConnectionLost:
-            await self._after_disconnect(wanted)
-        except KafkaError as raised:
-            error = raised
-        finally:
-            if not is_applied:
-                session.on_lost()
-            self._fetching.discard(node_id)
-            self._on_event(error)
+            self._tasks.start_soon(self._finish_later, node_id, [*session.known, *source.wanted])
+            session.on_lost()
+        except Exception as error:
+            session.on_lost()
+            self._finish(node_id, error)
+        else:
+            if has_only_errors:
+                self._tasks.start_soon(self._finish_later, node_id, None)
+            else:
+                self._finish(node_id)
+
+    async def _finish_later(self, node_id: int, disconnected: list[TopicPartition] | None) -> None:
+        await (anyio.sleep(RETRY_BACKOFF_MS / 1000) if disconnected is None else self._after_disconnect(disconnected))
+        self._finish(node_id)
+
+    def _finish(self, node_id: int, error: Exception | None = None) -> None:
+        self._fetching.discard(node_id)
+        self._on_event(error)
 
     async def _after_disconnect(self, partitions: Iterable[TopicPartition]) -> None:
         for partition in partitions:
@@ -243,55 +271,64 @@ class Fetcher:
         self._on_stale_metadata()
         await anyio.sleep(RETRY_BACKOFF_MS / 1000)
 
-    def _on_fetched(
-        self,
-        response: FetchResponse,
-        wanted: Mapping[TopicPartition, FetchPosition],
-        names: Mapping[uuid.UUID | None, str],
-    ) -> bool:
+    def _on_fetched(self, response: FetchResponse, source: _Source) -> bool:
         """Buffer a response. Returns `False` if it has only errors. Raises non-retriable errors."""
-        self.trouble, has_records = None, False
+        self.trouble, has_records, subscription = None, False, self._subscription
         if response.error_code is not ErrorCode.NONE:
             self.trouble = KafkaError(response.error_code, f"Fetch: {response.error_code.name}")
             if not self.trouble.retriable:
                 raise self.trouble
-        left_bytes = AHEAD_BYTES_MAX - self._subscription.expanded_bytes()
+        left_bytes = AHEAD_BYTES_MAX - (subscription.expanded_bytes() if subscription.buffered else 0)
         for topic in response.responses:
+            name = topic.topic or source.session.names.get(topic.topic_id, "")
             for data in topic.partitions:
-                partition = TopicPartition(topic.topic or names.get(topic.topic_id, ""), data.partition_index)
-                if partition not in wanted:
+                at = TopicPartition(name, data.partition_index)
+                if (asked := source.session.known.get(at)) is None:
                     continue
-                self._subscription.touch(partition)
-                if not self._subscription.awaits(partition, wanted[partition].offset):
-                    continue
-                state, topic_id = self._subscription.partitions[partition], wanted[partition].topic_id
-                if topic_id is not None and topic_id == state.deleted_topic_id:
+                state = subscription.partitions[at] if subscription.awaits(at, asked.offset) else None
+                if state is None or (state.deleted_topic_id is not None and asked.topic_id == state.deleted_topic_id):
+                    subscription.touch(at)
                     continue
                 has_records |= bool(data.records)
                 if data.error_code is not ErrorCode.NONE:
-                    self._on_rejected(partition, data.error_code)
+                    subscription.touch(at)
+                    self._on_rejected(at, data.error_code)
                     continue
-                state.topic_id = topic_id
-                if data.preferred_read_replica >= 0:
-                    until_s = time.monotonic() + PREFERRED_REPLICA_MS / 1000
-                    self._preferred[partition] = data.preferred_read_replica, until_s
-                    self._first_expiry_s = min(self._first_expiry_s, until_s)
+                state.topic_id = asked.topic_id
+                if data.preferred_read_replica < 0:
+                    left_bytes -= self._buffer(source, at, asked, data, max(left_bytes, 0))
                     continue
-                aborted = data.aborted_transactions or () if self._options.read_committed else ()
-                transactions = sorted(((t.producer_id, t.first_offset) for t in aborted), key=lambda row: row[1])
-                offset = wanted[partition].offset
-                records = FetchedRecords(
-                    *partition, data.records or b"", offset, transactions, ahead_bytes=max(left_bytes, 0)
-                )
-                left_bytes -= records.expanded_bytes
-                self._subscription.on_fetched(
-                    partition,
-                    records,
-                    fetch_offset=offset,
-                    high_watermark=data.high_watermark,
-                    end_offset=data.last_stable_offset if self._options.read_committed else None,
-                )
+                subscription.touch(at)
+                until_s = time.monotonic() + PREFERRED_REPLICA_MS / 1000
+                self._preferred[at] = data.preferred_read_replica, until_s
+                self._first_expiry_s = min(self._first_expiry_s, until_s)
         return has_records or self.trouble is None
+
+    def _buffer(
+        self, source: _Source, at: TopicPartition, asked: FetchPosition, data: PartitionData, ahead_bytes: int
+    ) -> int:
+        """Buffer one partition's records, and return how many bytes were decompressed."""
+        end_offset, aborted, raw = data.high_watermark, [], data.records or b""
+        if self._options.read_committed:
+            end_offset = data.last_stable_offset
+            if data.aborted_transactions:
+                aborted = sorted(
+                    ((t.producer_id, t.first_offset) for t in data.aborted_transactions), key=itemgetter(1)
+                )
+        records = FetchedRecords(*at, raw, asked.offset, aborted, ahead_bytes=ahead_bytes)
+        is_early = self._subscription.on_fetched(
+            at,
+            records,
+            fetch_offset=asked.offset,
+            high_watermark=data.high_watermark,
+            end_offset=end_offset,
+            may_fetch_early=len(raw) <= EARLY_BYTES_MAX and source.wanted.get(at) == asked and self._is_polling(),
+        )
+        if is_early:
+            del source.wanted[at]
+            source.wanted[at] = FetchPosition(records.next_offset, asked.leader_epoch, asked.topic_id)
+            source.changed[at] = None
+        return records.expanded_bytes
 
     def _on_rejected(self, partition: TopicPartition, code: ErrorCode) -> None:
         """Handle a partition's error, and raise it if it is not retriable."""

@@ -65,6 +65,8 @@ class Reader:
         self._network, self._tasks, self._options = network, tasks, options
         self._subscription, self._scopes = subscription, scopes
         self.offsets: OffsetsClient = OffsetsClient(network)
+        self.wakeup: Signal = Signal()
+        """Wakes `poll`."""
         self._fetcher = Fetcher(
             network,
             tasks,
@@ -72,9 +74,8 @@ class Reader:
             options.fetch,
             on_event=self._on_fetched,
             on_stale_metadata=self._on_stale_metadata,
+            is_polling=self.wakeup.has_waiters,
         )
-        self.wakeup: Signal = Signal()
-        """Wakes `poll`."""
         self.wants_poll: bool = False
         """Makes an iteration poll before its next record."""
         self.auto_commit: bool = options.enable_auto_commit and options.group_id is not None
@@ -201,13 +202,16 @@ class Reader:
         self.wants_poll = True
         self.wakeup.notify()
 
-    def _on_fetched(self, error: KafkaError | None) -> None:
-        self.on_event(error)
-        if self._options.fetch.max_wait_ms and self._options.fetch.min_bytes:
-            self._proceed(is_polled=False)
-        else:
+    def _on_fetched(self, error: Exception | None) -> None:
+        if not (self._options.fetch.max_wait_ms and self._options.fetch.min_bytes):
             # These fetches never wait at the broker, so let `poll` start the next one to avoid a busy loop.
             self._subscription.is_changed = True
+        elif error is None:
+            try:
+                self._proceed(is_polled=False)
+            except Exception as raised:
+                error = raised
+        self.on_event(error)  # last: `poll` would wake only to wait for the lock
 
     def _proceed(self, *, is_polled: bool = True) -> None:
         if self._has_work():

@@ -12,6 +12,7 @@ import threading
 from collections.abc import Callable, Coroutine
 from contextlib import AbstractContextManager, nullcontext, suppress
 from contextvars import ContextVar
+from functools import partial
 from typing import Any, TypeVar
 
 import anyio
@@ -101,54 +102,50 @@ class Event:
 
     async def wait(self, timeout_s: float | None = None) -> None:
         """Return when the event is set, or after `timeout_s` seconds."""
-        wake, sleep = _thread_waiter() if _blocks.get() else _task_waiter()
+        lock = future = event = timer = None
+        wake: Callable[[], object]
+        if _blocks.get():
+            lock = threading.Lock()
+            lock.acquire()
+            wake = lock.release
+        elif trio := _running_trio():
+            event = trio.Event()
+            wake = partial(scheduler(), event.set)
+        else:
+            loop = asyncio.get_running_loop()
+            future = loop.create_future()
+            wake = partial(_wake_asyncio, loop, threading.get_ident(), future)
         self._wakers[wake] = None
         try:
-            if not self.is_set:  # checked after registering the waker, so `set` cannot be missed
-                await sleep(timeout_s)
+            if self.is_set:  # checked after registering the waker, so `set` cannot be missed
+                return
+            if lock is not None:
+                lock.acquire(True, -1 if timeout_s is None else min(timeout_s, threading.TIMEOUT_MAX))
+            elif future is not None:
+                timer = None if timeout_s is None else loop.call_later(timeout_s, _finish, future)
+                await future
+            elif event is not None:
+                with nullcontext() if timeout_s is None else trio.move_on_after(timeout_s):
+                    await event.wait()
         finally:
             del self._wakers[wake]
-
-
-_Waiter = tuple[Callable[[], object], Callable[[float | None], Coroutine[Any, Any, None]]]
-
-
-def _thread_waiter() -> _Waiter:
-    lock = threading.Lock()
-    lock.acquire()
-
-    async def sleep(timeout_s: float | None) -> None:
-        lock.acquire(timeout=-1 if timeout_s is None else min(timeout_s, threading.TIMEOUT_MAX))
-
-    return lock.release, sleep
-
-
-def _task_waiter() -> _Waiter:
-    schedule = scheduler()
-    if trio := _running_trio():
-        event = trio.Event()
-
-        async def sleep_in_trio(timeout_s: float | None) -> None:
-            with nullcontext() if timeout_s is None else trio.move_on_after(timeout_s):
-                await event.wait()
-
-        return lambda: schedule(event.set), sleep_in_trio
-    loop = asyncio.get_running_loop()
-    future = loop.create_future()
-
-    def finish() -> None:
-        if not future.done():
-            future.set_result(None)
-
-    async def sleep(timeout_s: float | None) -> None:
-        timer = None if timeout_s is None else loop.call_later(timeout_s, finish)
-        try:
-            await future
-        finally:
             if timer is not None:
                 timer.cancel()
 
-    return lambda: schedule(finish), sleep
+
+def _wake_asyncio(loop: asyncio.AbstractEventLoop, thread_id: int, future: asyncio.Future[None]) -> None:
+    if threading.get_ident() == thread_id:
+        _finish(future)
+        return
+    try:  # noqa: SIM105  # `suppress` costs three calls
+        loop.call_soon_threadsafe(_finish, future)
+    except RuntimeError:  # the loop has ended
+        pass
+
+
+def _finish(future: asyncio.Future[None]) -> None:
+    if not future.done():
+        future.set_result(None)
 
 
 class Signal:
@@ -166,6 +163,9 @@ class Signal:
         event, self._event = self._event, None
         if event is not None:
             event.set()
+
+    def has_waiters(self) -> bool:
+        return self._event is not None and bool(self._event._wakers)
 
     def next(self) -> Event:
         """The event that the next `notify` sets."""

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import uuid
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
@@ -57,17 +57,39 @@ class FetchSession:
         """Build the request for `wanted`. If `changed` is given, no other partition differs from the last request."""
         if changed is None:
             changed = {**wanted, **self.known}
-        named = {at: place for at in changed if (place := wanted.get(at)) and place != self.known.get(at)}
-        if any(self._ids.get(at.topic, place.topic_id) != place.topic_id for at, place in named.items()):
-            self.on_lost()  # a topic was recreated, and the session still has its old partitions
+        named: list[TopicPartition] = []
+        forgotten: dict[str, list[int]] = {}
+        for at in changed:
+            place, before = wanted.get(at), self.known.get(at)
+            if place is None and before is not None:
+                forgotten.setdefault(at.topic, []).append(at.partition)
+                del self.known[at]
+            elif place is not None and place != before:
+                named.append(at)
+                if self._ids.get(at.topic, place.topic_id) not in (place.topic_id,):
+                    self.epoch = 0  # a topic was recreated, and the session still has its old partitions
         if self.epoch == 0:
             self.on_lost()
-            named = dict(wanted)
-        forgotten = [at for at in changed if at not in wanted and self.known.pop(at, None) is not None]
-        self.known.update(named)
-        ids = {at.topic: place.topic_id for at, place in named.items()}
-        self._ids.update(ids)
-        self.names.update((topic_id, topic) for topic, topic_id in ids.items())
+            named, forgotten = list(wanted), {}
+        rows: dict[str, list[FetchPartition]] = {}
+        for at in named:
+            place = self.known[at] = wanted[at]
+            if self._ids.get(at.topic, at) is not place.topic_id:
+                self._ids[at.topic], self.names[place.topic_id] = place.topic_id, at.topic
+            row = FetchPartition(
+                partition=at.partition,
+                current_leader_epoch=place.leader_epoch,
+                fetch_offset=place.offset,
+                last_fetched_epoch=-1,
+                log_start_offset=-1,
+                partition_max_bytes=partition_bytes_max,
+            )
+            rows.setdefault(at.topic, []).append(row)
+        topics, gone = [], []
+        for topic, partitions in rows.items():
+            topics.append(FetchTopic(topic=topic, topic_id=self._ids[topic], partitions=tuple(partitions)))
+        for topic, indexes in forgotten.items():
+            gone.append(ForgottenTopic(topic=topic, topic_id=self._ids[topic], partitions=tuple(indexes)))
         return FetchRequest(
             replica_id=-1,
             max_wait_ms=max_wait_ms,
@@ -76,28 +98,8 @@ class FetchSession:
             isolation_level=int(read_committed),
             session_id=self.session_id,
             session_epoch=self.epoch,
-            topics=tuple(
-                FetchTopic(
-                    topic=topic,
-                    topic_id=ids[topic],
-                    partitions=tuple(
-                        FetchPartition(
-                            partition=at.partition,
-                            current_leader_epoch=named[at].leader_epoch,
-                            fetch_offset=named[at].offset,
-                            last_fetched_epoch=-1,
-                            log_start_offset=-1,
-                            partition_max_bytes=partition_bytes_max,
-                        )
-                        for at in places
-                    ),
-                )
-                for topic, places in _by_topic(named).items()
-            ),
-            forgotten_topics_data=tuple(
-                ForgottenTopic(topic=topic, topic_id=self._ids[topic], partitions=tuple(at.partition for at in places))
-                for topic, places in _by_topic(forgotten).items()
-            ),
+            topics=tuple(topics),
+            forgotten_topics_data=tuple(gone),
             rack_id=rack or "",
         )
 
@@ -112,10 +114,3 @@ class FetchSession:
     def on_lost(self) -> None:
         """Start over. The next request also closes the old session if the broker still has it."""
         self.epoch, self.known, self.names, self._ids = 0, {}, {}, {}
-
-
-def _by_topic(places: Iterable[TopicPartition]) -> dict[str, list[TopicPartition]]:
-    found: dict[str, list[TopicPartition]] = {}
-    for at in places:
-        found.setdefault(at.topic, []).append(at)
-    return found

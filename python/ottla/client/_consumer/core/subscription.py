@@ -59,6 +59,8 @@ class PartitionState:
     paused: bool = False
     is_held: bool = False
     """Whether the last `take` skipped this partition's buffered records because `capacity` allowed none."""
+    is_fetched_early: bool = False
+    """Whether the fetcher asks for the records after those in the buffer already. Routing the partition ends that."""
     rank: int = 0
     """`take` serves lower ranks first. A partition whose buffer is drained moves to the end."""
 
@@ -273,6 +275,8 @@ class Subscription:
         self.touch(at)
 
     def lacks_positions(self) -> bool:
+        if not self._may_lack_position:
+            return False
         states = self.partitions
         self._may_lack_position = {at for at in self._may_lack_position if at in states and states[at].lacks_position}
         return bool(self._may_lack_position)
@@ -300,20 +304,31 @@ class Subscription:
         fetch_offset: int,
         high_watermark: int,
         end_offset: int | None = None,
-    ) -> None:
-        """Buffer records fetched from `fetch_offset`, unless the position has changed since."""
+        may_fetch_early: bool = False,
+    ) -> bool:
+        """Buffer records fetched from `fetch_offset`, unless the position has changed since.
+
+        Returns whether the partition `is_fetched_early`. It is then not touched, neither now nor when it is drained.
+        """
         if not self.awaits(partition, fetch_offset):
-            return
+            return False
         state = self.partitions[partition]
         state.high_watermark = high_watermark
         state.end_offset = high_watermark if end_offset is None else end_offset
         state.fetch_offset = records.next_offset
         if not records.is_empty or records.error is not None:
             state.buffered = records
+            state.is_fetched_early = (
+                may_fetch_early and records.error is None and state.fetch_offset >= state.end_offset
+            )
+            if state.is_fetched_early:
+                self.buffered[partition] = state
+                return True
         elif state.position != state.fetch_offset:
             state.position, self._uncommitted[partition] = state.fetch_offset, None
             state.leader_epoch = records.leader_epoch
         self.touch(partition)
+        return False
 
     def on_validated(self, partition: TopicPartition, leader_epoch: int, end_offset: int, reset: OffsetReset) -> None:
         """Apply the offset at which the leader's log diverges from the one that was read; -1 if unknown.
@@ -357,7 +372,7 @@ class Subscription:
         Raises `KafkaError` (`CORRUPT_MESSAGE`) at a corrupt batch until the application seeks past it.
         """
         if not self.unread:
-            return RecordSlice(self._take_buffered(records_max, one_topic=False)).records()
+            return RecordSlice(self._take_buffered(records_max, one_topic=False)).records() if self.buffered else []
         some = self.unread[-records_max:][::-1]
         del self.unread[-records_max:]
         return some
@@ -394,9 +409,12 @@ class Subscription:
             if records.leader_epoch >= 0:
                 state.leader_epoch = records.leader_epoch
             if records.is_empty and records.error is None:
-                state.buffered, self.is_changed = None, True
+                state.buffered = None
                 state.rank = self._last_rank = self._last_rank + 1
-                self.touch(partition)
+                del self.buffered[partition]
+                if not state.is_fetched_early:
+                    self.is_changed = True
+                    self.touch(partition)
             if left <= 0 or (left_bytes <= 0 and out):
                 break
         return out
