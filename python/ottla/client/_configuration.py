@@ -108,6 +108,7 @@ _READING: Final[Table] = extend(
     key("key.deserializer", CLASS, "A function that converts bytes to keys.", parser=_as_is),
     key("value.deserializer", CLASS, "A function that converts bytes to values.", parser=_as_is),
     key("max.poll.records", LONG, "Maximum number of records per poll."),
+    key("max.poll.interval.ms", LONG, "Time without a poll after which the member leaves the group."),
     key("fetch.min.bytes", LONG, "Bytes that a broker waits for before it responds to a fetch."),
     key("fetch.max.bytes", LONG, "Maximum bytes per fetch response."),
     key("client.rack", STRING, "The rack that the client runs in."),
@@ -126,7 +127,6 @@ CONSUMER: Final[Table] = extend(
     key("group.remote.assignor", STRING, "The broker-side assignor, for the consumer protocol."),
     key("session.timeout.ms", LONG, "Time without heartbeats after which the member is removed."),
     key("heartbeat.interval.ms", LONG, "Interval between heartbeats."),
-    key("max.poll.interval.ms", LONG, "Time without a poll after which the member leaves the group."),
     key("max.partition.fetch.bytes", LONG, "Maximum bytes per partition in a fetch response."),
     key("isolation.level", STRING, "read_committed hides open and aborted transactions."),
     key("allow.auto.create.topics", BOOLEAN, "Whether subscribing may create a missing topic."),
@@ -135,6 +135,7 @@ SHARE_CONSUMER: Final[Table] = extend(
     _READING,
     _FETCH_WAIT,
     key("share.acknowledgement.mode", STRING, "How records are acknowledged: implicit or explicit."),
+    key("share.acquire.mode", STRING, "record_limit or batch_optimized (KIP-1206).", convert=str.lower),
 )
 WITHOUT_EFFECT: Final = frozenset({"key.serializer", "value.serializer", "key.deserializer", "value.deserializer"})
 """These settings are ignored unless they are callables. With a Java class name, keys and values stay bytes."""

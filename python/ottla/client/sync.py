@@ -12,7 +12,6 @@ Type checkers read sync.pyi, which `python -m tests.arch.sync_stub` generates fr
 from __future__ import annotations
 
 import functools
-import inspect
 import sys
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator
 from contextlib import contextmanager, nullcontext, suppress
@@ -39,6 +38,7 @@ from ottla.client._admin.transactions import TransactionsClient
 from ottla.client._base import Client
 from ottla.client._consumer import consumer as _consumer
 from ottla.client._consumer import share_consumer as _share_consumer
+from ottla.client._consumer.runner import blocking_handler
 from ottla.client._consumer.running import Order, Retry
 from ottla.client._consumer.sigterm import stop_on_sigterm
 from ottla.client._network.network import ClientStatistics
@@ -132,6 +132,12 @@ def _iterate(batches: _consumer.Batches[Any]) -> Iterator[Any]:
     with suppress(StopAsyncIteration):
         while True:
             yield _block(batches.__anext__())
+
+
+def _run_until_stopped(run: Callable[[], Awaitable[None]], stop: Callable[[], None], *, handle_sigterm: bool) -> None:
+    """Run a consumer's runner on a separate loop, which keeps deserializers off the client thread."""
+    with stop_on_sigterm(stop) if handle_sigterm else nullcontext(), start_blocking_portal() as portal:
+        portal.call(run)
 
 
 class _BlockingProducer(_producer.Producer[Any, Any]):
@@ -299,22 +305,19 @@ class Consumer(_Client[_consumer.Consumer[Any, Any]], Generic[K, V]):
         handle_sigterm: bool = True,
     ) -> None:
         """Call `handler(record)` for each record, in up to `concurrency` threads. See `ottla.client.Consumer.run`."""
-        if inspect.iscoroutinefunction(handler):
-            raise TypeError("the blocking consumer would never await this handler: use ottla.client.Consumer")
+        checked = blocking_handler(handler, "Consumer")
 
         async def run() -> None:
             threads = anyio.CapacityLimiter(concurrency)
 
             async def handle(record: ConsumerRecord[K, V]) -> None:
-                await anyio.to_thread.run_sync(handler, record, limiter=threads)
+                await anyio.to_thread.run_sync(checked, record, limiter=threads)
 
             await self._core.run(
                 handle, concurrency=concurrency, order=order, retry=retry, dead_letter_topic=dead_letter_topic
             )
 
-        stopping = stop_on_sigterm(self._core.request_stop) if handle_sigterm else nullcontext()
-        with stopping, start_blocking_portal() as portal:  # a separate loop keeps deserializers off the client thread
-            portal.call(run)
+        _run_until_stopped(run, self._core.request_stop, handle_sigterm=handle_sigterm)
 
     def __iter__(self) -> Iterator[ConsumerRecord[K, V]]:
         """Iterate over records indefinitely."""
@@ -348,6 +351,31 @@ class ShareConsumer(_Client[_share_consumer.ShareConsumer[Any, Any]], Generic[K,
     accept = _plain(_share_consumer.ShareConsumer.accept)
     release = _plain(_share_consumer.ShareConsumer.release)
     reject = _plain(_share_consumer.ShareConsumer.reject)
+    request_stop = _plain(_share_consumer.ShareConsumer.request_stop)
+
+    def run(
+        self,
+        handler: Callable[[ConsumerRecord[K, V]], object],
+        *,
+        concurrency: int = 16,
+        timeout_ms: int | None = None,
+        handle_sigterm: bool = True,
+    ) -> None:
+        """Call `handler(record)` for each job, in `concurrency` threads. See `ottla.client.ShareConsumer.run`.
+
+        A thread cannot be cancelled. After `timeout_ms` its job is released, but the thread takes no other until the
+        handler returns, and a stopping run does not wait for it. While that is true of all threads, the consumer leaves
+        its group. If it lasts for `max_poll_interval_ms`, the call raises `TimeoutError`.
+        """
+        checked = blocking_handler(handler, "ShareConsumer")
+        run = functools.partial(self._core._run, checked, concurrency, timeout_ms, in_threads=True)
+        _run_until_stopped(run, self._core.request_stop, handle_sigterm=handle_sigterm)
+
+    def acquire(
+        self, max_records: int = 1, *, timeout_ms: int = 1_000, hold_ms: int | None = None
+    ) -> list[ConsumerRecord[K, V]]:
+        """Acquire records whose locks are renewed until they are acknowledged. See `ottla.client.ShareConsumer`."""
+        return _block(self._core.acquire(max_records, timeout_ms=timeout_ms, hold_ms=hold_ms))
 
     def poll(self, timeout_ms: int = 1_000, *, max_records: int | None = None) -> list[ConsumerRecord[K, V]]:
         """Acquire records for this member. See `ottla.client.ShareConsumer.poll`."""
@@ -356,7 +384,7 @@ class ShareConsumer(_Client[_share_consumer.ShareConsumer[Any, Any]], Generic[K,
     def __iter__(self) -> Iterator[ConsumerRecord[K, V]]:
         """Iterate over records. In implicit mode, each is accepted when the next is requested."""
         while True:
-            yield from self.poll(max_records=1)
+            yield _block(self._core.__anext__())
 
 
 class Topics(_Blocking[TopicsClient]):

@@ -596,10 +596,12 @@ class ShareConsumer(Generic[K, V]):
         self,
         bootstrap_servers: str | Sequence[str] | Mapping[str, object],
         *,
-        group_id: str,
+        group_id: str | None = None,
         client_id: str = "ottla-share-consumer",
         share_acknowledgement_mode: Literal["implicit", "explicit"] = "implicit",
+        share_acquire_mode: Literal["record_limit", "batch_optimized"] = "record_limit",
         max_poll_records: int = 500,
+        max_poll_interval_ms: int = 300000,
         fetch_max_wait_ms: int = 500,
         fetch_min_bytes: int = 1,
         fetch_max_bytes: int = 50 * 1024 * 1024,
@@ -615,11 +617,17 @@ class ShareConsumer(Generic[K, V]):
 
         Args:
             bootstrap_servers: `"host:port,..."`, a list of addresses, or a mapping of Kafka properties.
-            group_id: The share group.
+            group_id: The share group. The default is the name of the subscribed topic, which is a queue's group.
             client_id: Identifies the client in broker logs and quotas.
             share_acknowledgement_mode: With `"implicit"`, each `poll` accepts the unacknowledged records of the
                 previous one. With `"explicit"`, every record must be acknowledged before the next `poll`.
+            share_acquire_mode: With `"record_limit"`, the consumer acquires only the records that a call asks for.
+                With `"batch_optimized"`, it acquires whole batches of about `max_poll_records` and buffers them. That
+                is faster for iteration, but other members cannot have them, and closing costs them a delivery attempt
+                (KIP-1206).
             max_poll_records: The default limit for `poll`.
+            max_poll_interval_ms: After this long without a `poll` or `renew`, the consumer releases its records and
+                leaves the group, until the next `poll`. It is also the default timeout of `run`'s jobs.
             fetch_max_wait_ms: Maximum time a broker waits for `fetch_min_bytes`.
             fetch_min_bytes: The amount of data that a broker waits for.
             fetch_max_bytes: Soft limit for a fetch response.
@@ -635,15 +643,19 @@ class ShareConsumer(Generic[K, V]):
             ValueError: A setting is unknown or invalid.
         """
     def subscribe(self, topics: str | Collection[str]) -> None:
-        """Subscribe to one or more topics, replacing the previous subscription."""
+        """Subscribe to one or more topics, replacing the previous subscription.
+
+        Raises:
+            ValueError: The consumer has no `group_id`, and this is not its one topic.
+        """
     def renew(self, *records: ConsumerRecord[Any, Any]) -> None:
-        """Extend the locks of these records, or of all that `poll` has returned and that are unacknowledged (KIP-1222).
+        """Extend the locks of these records, or of all returned records that are unacknowledged (KIP-1222).
 
         Raises:
             KafkaError: A lock has expired, so another member may have the record, or the broker cannot renew locks.
         """
     def commit(self) -> None:
-        """Send pending acknowledgements now (ShareAcknowledge). Implicit mode first accepts all returned records.
+        """Send pending acknowledgements, and wait for the brokers. Implicit mode first accepts the last `poll`.
 
         Raises:
             KafkaError: An acknowledgement failed since the last `commit`. Its records may be redelivered.
@@ -652,19 +664,58 @@ class ShareConsumer(Generic[K, V]):
         """Return how often a record has been delivered, including this time.
 
         Raises:
-            KeyError: The record is already acknowledged, or the session with its broker has ended.
+            KeyError: The record is already acknowledged.
         """
     def accept(self, *records: ConsumerRecord[Any, Any]) -> None:
-        """Mark records as processed. The acknowledgement is sent within a second, or by `commit`."""
+        """Mark records as processed. Any thread may call this. It does not wait for the broker, as `commit` does."""
     def release(self, *records: ConsumerRecord[Any, Any]) -> None:
-        """Make records available for redelivery. The acknowledgement is sent within a second, or by `commit`."""
+        """Make records available for redelivery. Like `accept`, this does not wait."""
     def reject(self, *records: ConsumerRecord[Any, Any]) -> None:
-        """Archive records without redelivery. The acknowledgement is sent within a second, or by `commit`."""
+        """Archive records without redelivery; in a queue, they become dead letters. This does not wait."""
+    def request_stop(self) -> None:
+        """Make `run` finish its jobs and return. If `run` has not started, it will return at once.
+
+        Any thread, handler or signal handler may call this. It does not wait.
+        """
+    def run(
+        self,
+        handler: Callable[[ConsumerRecord[K, V]], object],
+        *,
+        concurrency: int = 16,
+        timeout_ms: int | None = None,
+        handle_sigterm: bool = True,
+    ) -> None:
+        """Call `handler(record)` for each job, in `concurrency` threads.
+
+        A job is accepted when its handler returns. If the handler raises or times out, that is logged, and the job is
+        released for another attempt. The handler may call `reject(record)` to fail a job for good, and
+        `delivery_count(record)` for the number of the attempt.
+
+        Jobs are acquired only for free slots, and their locks are renewed while they run. After `request_stop` or
+        SIGTERM, the acquired jobs finish and the call returns. Cancellation cancels the handlers and releases their
+        jobs. A job can run twice, for example after a broker has failed.
+
+        Args:
+            handler: Processes one job.
+            concurrency: Maximum number of concurrent handlers.
+            timeout_ms: Time after which a handler is cancelled. The default is `max_poll_interval_ms`.
+            handle_sigterm: Stop on SIGTERM, if this is the main thread and the program has no handler for the signal.
+                A second SIGTERM ends the process.
+
+        Raises:
+            KafkaError: A non-retriable error occurred. A job that cannot be decoded is only logged and released.
+            RuntimeError: There is no subscription.
+            ValueError: An argument is invalid, or `share_acquire_mode` is `"batch_optimized"`.
+        """
+    def acquire(
+        self, max_records: int = 1, *, timeout_ms: int = 1000, hold_ms: int | None = None
+    ) -> list[ConsumerRecord[K, V]]:
+        """Acquire records whose locks are renewed until they are acknowledged. See `ottla.client.ShareConsumer`."""
     def poll(self, timeout_ms: int = 1000, *, max_records: int | None = None) -> list[ConsumerRecord[K, V]]:
         """Acquire records for this member.
 
         Args:
-            timeout_ms: Maximum time to wait.
+            timeout_ms: Maximum time to wait. Below 100 ms, the fetch continues after the call, for the next one.
             max_records: The default is `max_poll_records`.
 
         Returns:

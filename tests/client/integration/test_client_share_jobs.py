@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import time
-import uuid
 from collections.abc import Iterator
 from contextlib import closing, suppress
 from itertools import islice
@@ -12,42 +11,23 @@ from typing import Any
 import pytest
 
 import ottla
-from ottla.client import ConsumerRecord, NewTopic, ResourceType
-from ottla.client._consumer import share_consumer
-from ottla.client._consumer.core import share_prefetch
+from ottla.client import ConsumerRecord
 from ottla.client.sync import Producer, ShareConsumer
 from ottla.errors import KafkaError
 from ottla.testing.embedded_cluster import EmbeddedCluster
+from tests.kit.jobs import SETTINGS, queue_of, worker
 from tests.kit.thresholds import Limits
 from tests.kit.waiting import wait_until
 
 LOCK_S = 1.0
 """The shortest lock. Tests with it run alone, because a stall of that length would let it expire."""
+BATCHES: Any = {"share_acquire_mode": "batch_optimized"}
 
 
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[EmbeddedCluster]:
-    settings = {"group.share.min.record.lock.duration.ms": "1000", "group.share.assignment.interval.ms": "0"}
-    with ottla.embedded(brokers=3, settings=settings) as running:
+    with ottla.embedded(brokers=3, settings=SETTINGS) as running:
         yield running
-
-
-def queue_of(cluster: EmbeddedCluster, *, partitions: int, jobs: int, **group: str) -> str:
-    """Create a topic with one batch of `jobs` in each partition, and a group of its name. `_` stands for `.`."""
-    name = f"q-{uuid.uuid4()}"
-    cluster.admin.topics.create([NewTopic(name=name, assignments=[[1 + index % 3] for index in range(partitions)])])
-    settings = {f"share.{key.replace('_', '.')}": value for key, value in group.items()}
-    cluster.admin.configs.alter(ResourceType.GROUP, name, {"share.auto.offset.reset": "earliest", **settings})
-    with Producer(cluster.bootstrap_servers, linger_ms=60_000) as producer:
-        for number in range(partitions * jobs):
-            producer.send(name, b"%d" % number, partition=number // jobs)
-    return name
-
-
-def worker(cluster: EmbeddedCluster, queue: str, **how: Any) -> ShareConsumer[bytes, bytes]:
-    consumer = ShareConsumer[bytes, bytes](cluster.bootstrap_servers, group_id=queue, fetch_max_wait_ms=100, **how)
-    consumer.start().subscribe(queue)
-    return consumer
 
 
 def next_job(consumer: ShareConsumer[bytes, bytes]) -> ConsumerRecord[bytes, bytes]:
@@ -70,20 +50,13 @@ def deliveries(consumer: ShareConsumer[bytes, bytes], count: int) -> dict[int, i
     return found
 
 
-@pytest.fixture
-def prefetching(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Acquire whole batches from all leaders, as after a run of quick jobs."""
-    monkeypatch.setattr(share_prefetch, "BULK_RECORDS", 0)
-
-
-@pytest.mark.usefixtures("prefetching")
 @pytest.mark.parametrize("renews", [True, False])
 @pytest.mark.alone
 def test_buffered_jobs_keep_their_locks(cluster: EmbeddedCluster, renews: bool) -> None:
     """Either one job outlasts the lock, or only their sum does."""
     queue = queue_of(cluster, partitions=3, jobs=3, record_lock_duration_ms="1000", delivery_count_limit="2")
     seen = {}
-    with closing(worker(cluster, queue)) as consumer:
+    with closing(worker(cluster, queue, **BATCHES)) as consumer:
         for number in range(9):
             job = next_job(consumer)
             seen[int(job.value)] = consumer.delivery_count(job)
@@ -96,7 +69,6 @@ def test_buffered_jobs_keep_their_locks(cluster: EmbeddedCluster, renews: bool) 
     assert seen == dict.fromkeys(range(9), 1)
 
 
-@pytest.mark.usefixtures("prefetching")
 @pytest.mark.alone
 def test_jobs_that_are_not_decompressed_yet_keep_their_locks(cluster: EmbeddedCluster, limits: Limits) -> None:
     padding = b" " * (limits.lower("client._consumer.share_buffer.BUFFERED_BYTES_MAX", 0) * 2 // 3)
@@ -106,50 +78,30 @@ def test_jobs_that_are_not_decompressed_yet_keep_their_locks(cluster: EmbeddedCl
     ) as out:
         for number in range(4):
             out.send(queue, b"%d%s" % (number, padding))
-    with closing(worker(cluster, queue, max_poll_records=1)) as consumer:
+    with closing(worker(cluster, queue, max_poll_records=4, **BATCHES)) as consumer:
         next_job(consumer)
         work(consumer, 1.5 * LOCK_S)
         assert deliveries(consumer, 3) == {1: 1, 2: 1, 3: 1}
 
 
-@pytest.mark.usefixtures("prefetching")
-@pytest.mark.alone
 def test_the_buffered_jobs_of_a_worker_that_hangs_go_to_another(cluster: EmbeddedCluster) -> None:
-    queue = queue_of(cluster, partitions=1, jobs=3, record_lock_duration_ms="1000")
-    with closing(worker(cluster, queue)) as hanging:
+    queue = queue_of(cluster, partitions=1, jobs=3)
+    with closing(worker(cluster, queue, max_poll_interval_ms=500, **BATCHES)) as hanging:
         next_job(hanging)
         with closing(worker(cluster, queue)) as other:
             assert deliveries(other, 3) == {0: 2, 1: 2, 2: 2}
 
 
-@pytest.mark.usefixtures("prefetching")
-def test_a_worker_that_has_become_slow_passes_its_buffered_jobs_on_once(
-    cluster: EmbeddedCluster, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(share_consumer, "LOCKS_MAX", 0.01)
-    queue = queue_of(cluster, partitions=1, jobs=4, record_lock_duration_ms="5000", delivery_count_limit="2")
-    with closing(worker(cluster, queue)) as slow:
-        next_job(slow)
-        with closing(worker(cluster, queue)) as other:
-            assert wait_until(lambda: slow.renew() or other.poll(100, max_records=1))[0].value == b"1"
-            work(other, 1.2)
-            assert deliveries(other, 2) == {2: 2, 3: 2}
-
-
-def test_every_partition_gets_its_turn_although_each_job_is_committed(
-    cluster: EmbeddedCluster, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(share_prefetch, "HORIZON_S", 0.0)
+def test_every_partition_gets_its_turn_although_each_job_is_committed(cluster: EmbeddedCluster) -> None:
     queue = queue_of(cluster, partitions=6, jobs=20)
     with closing(worker(cluster, queue)) as consumer:
         numbers = [number for _ in range(36) for number in deliveries(consumer, 1)]
     assert {number // 20 for number in numbers} == set(range(6))
 
 
-@pytest.mark.usefixtures("prefetching")
 def test_acknowledgements_count_where_renewal_is_disabled(cluster: EmbeddedCluster) -> None:
     queue = queue_of(cluster, partitions=1, jobs=3, record_lock_duration_ms="5000", renew_acknowledge_enable="false")
-    with closing(worker(cluster, queue)) as consumer:
+    with closing(worker(cluster, queue, **BATCHES)) as consumer:
         next_job(consumer)
         next_job(consumer)
         with pytest.raises(KafkaError, match="INVALID_RECORD_STATE"):
@@ -171,10 +123,7 @@ def test_an_accepted_job_is_acknowledged_without_another_call(cluster: EmbeddedC
         assert consumer.poll(300) == []
 
 
-def test_a_slow_worker_leaves_the_jobs_that_it_cannot_start(
-    cluster: EmbeddedCluster, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(share_prefetch, "HORIZON_S", 0.01)
+def test_a_slow_worker_leaves_the_jobs_that_it_cannot_start(cluster: EmbeddedCluster) -> None:
     queue = queue_of(cluster, partitions=3, jobs=3)
     with closing(worker(cluster, queue)) as slow:
         done = set()
@@ -207,17 +156,16 @@ def test_a_new_worker_acquires_no_surplus_when_jobs_arrive_at_all_brokers(cluste
         assert seen | deliveries(other, 2) == {0: 1, 1: 1, 2: 1}
 
 
-def test_a_fast_worker_fetches_in_bulk(cluster: EmbeddedCluster, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(share_prefetch, "HORIZON_S", 60.0)
+def test_batch_mode_fetches_in_bulk(cluster: EmbeddedCluster) -> None:
     queue = queue_of(cluster, partitions=3, jobs=2000)
-    with closing(worker(cluster, queue)) as consumer:
+    with closing(worker(cluster, queue, **BATCHES)) as consumer:
         assert sorted(int(job.value) for job in islice(consumer, 6000)) == list(range(6000))
         assert consumer.statistics().requests["SHARE_FETCH"].count < 100
 
 
 @pytest.mark.parametrize("way_out", ["break", "raise", "with", "iteration"])
 def test_closing_releases_the_last_poll(cluster: EmbeddedCluster, way_out: str) -> None:
-    queue = queue_of(cluster, partitions=1, jobs=100)
+    queue = queue_of(cluster, partitions=1, jobs=10)
     consumer = worker(cluster, queue)
     with suppress(ZeroDivisionError):
         try:
@@ -230,7 +178,7 @@ def test_closing_releases_the_last_poll(cluster: EmbeddedCluster, way_out: str) 
                 consumer.__exit__(None, None, None)
         finally:
             consumer.close()
-    expected = range(3 if way_out == "iteration" else 0, 100)
+    expected = range(3 if way_out == "iteration" else 0, 10)
     with closing(worker(cluster, queue)) as other:
         assert sorted(deliveries(other, len(expected))) == list(expected)
         assert other.poll(200) == []

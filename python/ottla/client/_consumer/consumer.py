@@ -5,7 +5,6 @@ from __future__ import annotations
 import sys
 import time
 from collections.abc import Awaitable, Callable, Mapping, Sequence, Sized
-from contextlib import nullcontext
 from functools import partial
 from typing import Any, Generic, Literal, Self, TypeVar, Unpack
 
@@ -20,9 +19,9 @@ from ottla.client._consumer.decoding import Decoder, OnDecodeError
 from ottla.client._consumer.fetcher import FetchOptions
 from ottla.client._consumer.group_protocol import GroupOptions, chosen_assignors
 from ottla.client._consumer.reader import ReaderOptions
+from ottla.client._consumer.runner import StopRequest
 from ottla.client._consumer.running import Order, Retry, run
-from ottla.client._consumer.sigterm import stop_on_sigterm
-from ottla.client._network.signal import Event, checkpoint, scheduler
+from ottla.client._network.signal import checkpoint
 from ottla.client._records import K, V
 from ottla.client._security_settings import SecuritySettings
 
@@ -146,8 +145,7 @@ class Consumer(ConsumerBase, Generic[K, V]):
         self._dead_letter_topic = dead_letter_topic
         undecodable_topic = dead_letter_topic if on_decode_error == "dead_letter" else None
         self._decoder = Decoder(key_deserializer, value_deserializer, on_decode_error, undecodable_topic, self)
-        self._is_stop_requested = False
-        self._stop_run: Callable[[], None] | None = None
+        self._stop = StopRequest()
         self._checkpoint_s = 0.0
         self._earlier_error: BaseException | None = None
         """The exception that was already being handled at startup, as when a whole program runs in an `except`."""
@@ -356,12 +354,8 @@ class Consumer(ConsumerBase, Generic[K, V]):
             with self._lock:
                 reader.exclude(dead_letter_topic)
         was_automatic, reader.auto_commit = reader.auto_commit, False
-        stop = Event()
-        self._stop_run = partial(scheduler(defers=True), stop.set)
-        if self._is_stop_requested:
-            stop.set()
         try:
-            with stop_on_sigterm(self.request_stop) if handle_sigterm else nullcontext():
+            with self._stop.during_run(handle_sigterm=handle_sigterm) as stop:
                 await run(
                     self,
                     self.poll,
@@ -374,7 +368,6 @@ class Consumer(ConsumerBase, Generic[K, V]):
                     stop=stop,
                 )
         finally:
-            self._stop_run, self._is_stop_requested = None, False
             self.rewind()  # unhandled records must not be committed on close
             reader.auto_commit = was_automatic
 
@@ -383,9 +376,7 @@ class Consumer(ConsumerBase, Generic[K, V]):
 
         Any thread, handler or signal handler may call this. It does not wait.
         """
-        self._is_stop_requested = True
-        if (stop_run := self._stop_run) is not None:
-            stop_run()
+        self._stop.request()
 
 
 class Batches(Generic[Batch]):

@@ -17,7 +17,6 @@ from typing import TYPE_CHECKING, Any, Final, Literal, get_args
 
 import anyio
 import anyio.abc
-import anyio.lowlevel
 
 from ottla._common.backoff import backoff
 from ottla._common.topic_partition import TopicPartition
@@ -25,6 +24,7 @@ from ottla._native import ConsumerRecord
 from ottla.client._consumer.base import ConsumerBase
 from ottla.client._consumer.core.progress import Progress
 from ottla.client._consumer.decoding import dead_letter_producer, send_dead_letter
+from ottla.client._consumer.runner import Runner
 from ottla.client._network.network import ClosedClient
 from ottla.client._network.signal import Event, Signal
 from ottla.client._network.thread import client_thread, log
@@ -96,7 +96,7 @@ class _Partition:
             self.wakeup.notify()
 
 
-class Runner:
+class _PartitionRunner(Runner):
     """One call of `Consumer.run`."""
 
     def __init__(
@@ -112,55 +112,26 @@ class Runner:
         commit_interval_ms: int,
         stop: Event,
     ) -> None:
-        self._stop, self._fill_until_s = stop, math.inf
-        self._lanes = 0
-        """The number of lanes that have a task."""
-        self._lane_ended = Signal()
+        super().__init__(concurrency, stop)
+        self._fill_until_s = math.inf
         self._consumer, self._poll, self._handler = consumer, poll, handler
         self._order, self._retry, self._dead_letters = order, retry, dead_letters
         self._slots = anyio.Semaphore(concurrency)
         self._commit_interval_s = commit_interval_ms / 1000
         self._partitions: dict[TopicPartition, _Partition] = {}
         self._share_min = 2 * concurrency
-        self._error: Exception | None = None
-        self._scope = anyio.CancelScope()
 
     async def run(self) -> None:
-        """Run until stopped or cancelled. Raises a handler's final error, or `KafkaError`."""
         subscription = self._consumer._subscription
         subscription.capacity, subscription.first_unhandled = self._capacity, self._first_unhandled
         try:
-            with self._scope:
-                async with anyio.create_task_group() as tasks:
-                    tasks.start_soon(self._commit_regularly)
-                    polling = anyio.CancelScope()
-                    tasks.start_soon(self._drain, polling)
-                    try:
-                        with polling:
-                            await self._take_records(tasks)
-                    except Exception as error:
-                        self._fail(error)
+            await super().run()
         finally:
             with client_thread().lock:
                 subscription.capacity = subscription.first_unhandled = None
-        if self._error is not None:
-            raise self._error
 
-    async def _drain(self, polling: anyio.CancelScope) -> None:
-        """After a stop request, end the run once the running handlers have finished. Each partition then commits."""
-        while not self._stop.is_set:
-            await self._stop.wait(1.0)  # Python runs a signal handler only when the main thread wakes
-        polling.cancel()
+    def _on_stop(self) -> None:
         self._fill_until_s = time.monotonic() + FILL_GAPS_S
-        await anyio.lowlevel.checkpoint()
-        while self._lanes:
-            await self._lane_ended.wait()
-        self._scope.cancel()
-
-    def _fail(self, error: Exception) -> None:
-        """End the run. It raises the first error as it is, not in an exception group."""
-        self._error = self._error or error
-        self._scope.cancel()
 
     def _capacity(self, at: TopicPartition) -> int:
         """Return how many more records a partition may queue. A full one gets none until half are handled."""
@@ -171,6 +142,7 @@ class Runner:
         return share - partition.waiting if partition.waiting <= share // 2 else 0
 
     async def _take_records(self, tasks: anyio.abc.TaskGroup) -> None:
+        tasks.start_soon(self._commit_regularly)
         while True:
             # No checkpoint may come between the poll and the last `add`, or a commit would cover unhandled records.
             new: list[_Partition] = []
@@ -192,7 +164,7 @@ class Runner:
                 async with anyio.create_task_group() as tasks:
                     while True:
                         while partition.work:
-                            tasks.start_soon(self._count_lane, partition, partition.work.popleft())
+                            tasks.start_soon(self._counted, self._run_lane, partition, partition.work.popleft())
                         await partition.wakeup.wait()
                 # Reached only under asyncio, when a handler raises CancelledError itself. Continuing would commit the
                 # records queued after that handler.
@@ -202,14 +174,6 @@ class Runner:
             finally:
                 with anyio.CancelScope(shield=True), anyio.move_on_after(COMMIT_TIMEOUT_S):
                     await self._commit(self._release(partition.partition))
-
-    async def _count_lane(self, partition: _Partition, lane: bytes | None) -> None:
-        self._lanes += 1
-        try:
-            await self._run_lane(partition, lane)
-        finally:
-            self._lanes -= 1
-            self._lane_ended.notify()
 
     async def _run_lane(self, partition: _Partition, lane: bytes | None) -> None:
         records = partition.lanes[lane]
@@ -314,15 +278,13 @@ async def run(
     stop: Event,
 ) -> None:
     """See `Consumer.run`."""
-    if concurrency < 1:
-        raise ValueError(f"concurrency={concurrency}: it must be at least 1")
     if order not in get_args(Order):
         raise ValueError(f"order={order!r}: it must be one of {', '.join(map(repr, get_args(Order)))}")
     async with AsyncExitStack() as stack:
         dead_letters = None
         if dead_letter_topic is not None:
             dead_letters = (await stack.enter_async_context(dead_letter_producer(consumer)), dead_letter_topic)
-        runner = Runner(
+        runner = _PartitionRunner(
             consumer,
             poll,
             handler,

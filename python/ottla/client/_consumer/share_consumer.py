@@ -2,94 +2,39 @@
 
 from __future__ import annotations
 
-import asyncio
 import base64
 import math
-import random
 import time
 import uuid
-from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
-from contextlib import suppress
-from functools import partial
-from typing import Any, Final, Generic, Literal, Self, Unpack
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
+from typing import Any, Generic, Literal, Self, Unpack
 
-import anyio
-
-from ottla._common.backoff import backoff
-from ottla._common.topic_partition import TopicPartition
 from ottla._native import ConsumerRecord
-from ottla._protocol.messages.share_acknowledge import ShareAcknowledgeRequest, ShareAcknowledgeResponse
-from ottla._protocol.messages.share_fetch import PartitionData, ShareFetchResponse
-from ottla._protocol.versions import ApiKey
 from ottla.client._base import Client
 from ottla.client._configuration import SHARE_CONSUMER, accepts_config
 from ottla.client._consumer.core.share_membership import ShareMembership
-from ottla.client._consumer.core.share_prefetch import Prefetch
-from ottla.client._consumer.core.share_session import Acknowledgement, Place, ShareRoutes, ShareSession
+from ottla.client._consumer.core.share_session import Acknowledgement, Acquired
 from ottla.client._consumer.decoding import Decoder, OnDecodeError
-from ottla.client._consumer.share_buffer import Acquired, Lock, ShareBuffer
+from ottla.client._consumer.runner import StopRequest
+from ottla.client._consumer.share_reader import ShareOptions, ShareReader
+from ottla.client._consumer.share_running import JobRunner
 from ottla.client._names import topic_names
 from ottla.client._network.errors import ConnectionLost
-from ottla.client._network.network import RETRY_BACKOFF_MS, Network
-from ottla.client._network.signal import Signal, checkpoint
+from ottla.client._network.signal import Event, checkpoint
 from ottla.client._network.thread import client_thread, locked, log, on_client_thread
 from ottla.client._records import K, V
 from ottla.client._security_settings import SecuritySettings
 from ottla.errors import ErrorCode, KafkaError
 
-CLOSE_TIMEOUT_S: Final = 5.0
-UNASSIGNED_HEARTBEAT_MS: Final = 100.0
-"""The initial heartbeat interval while nothing is assigned. It doubles each time."""
-UPKEEP_S: Final = 0.5
-"""Maximum time that acknowledgements wait for a fetch to carry them, and between two renewals of buffered records."""
-LOCKS_MAX: Final = 10
-"""After this many lock durations in the buffer, a record goes to other members: this one has become much slower."""
-ROUND_MS: Final = 500
-"""How long leaders without records take together for one round of turns."""
-TURN_S: Final = 2.0
-"""How long the other leaders wait for one that does not respond in its turn."""
-_SESSION_LOST: Final = frozenset(
-    {
-        ErrorCode.SHARE_SESSION_NOT_FOUND,
-        ErrorCode.INVALID_SHARE_SESSION_EPOCH,
-        ErrorCode.SHARE_SESSION_LIMIT_REACHED,
-    }
-)
-
-
-class _Leader:
-    """The share session with one broker, which has at most one request in flight."""
-
-    def __init__(self, node_id: int, group_id: str, member_id: str) -> None:
-        self.node_id = node_id
-        self.session = ShareSession(group_id=group_id, member_id=member_id)
-        self.lock = asyncio.Lock()
-        self.is_fetching = False
-        """Whether a fetch is in flight, or waits for the lock."""
-        self.fetch_acknowledges: bool | None = None
-        """Whether the fetch in flight carries acknowledgements. None if no fetch is in flight."""
-        self.fetched_s = -random.random()
-        """When the last fetch began. Random at first, so that short-lived members do not all prefer one leader."""
-        self.may_have_records = True
-        """False after a response without records, and during a fetch that waits for some."""
-        self.lock_duration_s = math.inf
-        self.is_keeping_locks = False
-
-    @property
-    def upkeep_s(self) -> float:
-        return min(UPKEEP_S, self.lock_duration_s / 10)
-
 
 class ShareConsumer(Client, Generic[K, V]):
     """Consumes topics as queues: any number of group members share each partition (KIP-932).
 
-    Use it as `async with ShareConsumer("localhost:9092", group_id="workers") as consumer`, call `subscribe`, and
-    iterate. By default a record is accepted when the next one is requested, or by `commit`. `release`, `reject` and
-    `renew` override that. Closing never accepts a record: those that are unacknowledged then are redelivered.
+    Use it as `async with ShareConsumer("localhost:9092") as consumer`, and call `subscribe`. Then `run` calls a handler
+    for each job. You can also iterate or `poll`: by default a record is then accepted when the next one is requested,
+    or by `commit`, and `release`, `reject` and `renew` override that. `acquire` is for frameworks with their own loop.
 
-    The consumer acquires no more than `poll` asks for, or than the application has recently processed in a second. It
-    renews the locks of records that it has not returned yet, for as long as `poll` or `renew` is called at least once
-    per lock duration.
+    Closing never accepts a record: those that are unacknowledged then are redelivered.
     """
 
     @accepts_config(SHARE_CONSUMER)
@@ -97,10 +42,12 @@ class ShareConsumer(Client, Generic[K, V]):
         self,
         bootstrap_servers: str | Sequence[str] | Mapping[str, object],
         *,
-        group_id: str,
+        group_id: str | None = None,
         client_id: str = "ottla-share-consumer",
         share_acknowledgement_mode: Literal["implicit", "explicit"] = "implicit",
+        share_acquire_mode: Literal["record_limit", "batch_optimized"] = "record_limit",
         max_poll_records: int = 500,
+        max_poll_interval_ms: int = 300_000,
         fetch_max_wait_ms: int = 500,
         fetch_min_bytes: int = 1,
         fetch_max_bytes: int = 50 * 1024 * 1024,
@@ -116,11 +63,17 @@ class ShareConsumer(Client, Generic[K, V]):
 
         Args:
             bootstrap_servers: `"host:port,..."`, a list of addresses, or a mapping of Kafka properties.
-            group_id: The share group.
+            group_id: The share group. The default is the name of the subscribed topic, which is a queue's group.
             client_id: Identifies the client in broker logs and quotas.
             share_acknowledgement_mode: With `"implicit"`, each `poll` accepts the unacknowledged records of the
                 previous one. With `"explicit"`, every record must be acknowledged before the next `poll`.
+            share_acquire_mode: With `"record_limit"`, the consumer acquires only the records that a call asks for.
+                With `"batch_optimized"`, it acquires whole batches of about `max_poll_records` and buffers them. That
+                is faster for iteration, but other members cannot have them, and closing costs them a delivery attempt
+                (KIP-1206).
             max_poll_records: The default limit for `poll`.
+            max_poll_interval_ms: After this long without a `poll` or `renew`, the consumer releases its records and
+                leaves the group, until the next `poll`. It is also the default timeout of `run`'s jobs.
             fetch_max_wait_ms: Maximum time a broker waits for `fetch_min_bytes`.
             fetch_min_bytes: The amount of data that a broker waits for.
             fetch_max_bytes: Soft limit for a fetch response.
@@ -139,74 +92,149 @@ class ShareConsumer(Client, Generic[K, V]):
         self._decoder = Decoder(key_deserializer, value_deserializer, on_decode_error, dead_letter_topic, self)
         self._is_explicit = share_acknowledgement_mode == "explicit"
         self._max_records = max_poll_records
-        self._limits = (fetch_max_wait_ms, fetch_min_bytes, fetch_max_bytes)
+        self._options = ShareOptions(
+            fetch_max_wait_ms=fetch_max_wait_ms,
+            fetch_min_bytes=fetch_min_bytes,
+            fetch_max_bytes=fetch_max_bytes,
+            max_poll_interval_ms=max_poll_interval_ms,
+            batch_records=max_poll_records if share_acquire_mode == "batch_optimized" else 0,
+        )
+        for name, value in (("max_poll_records", max_poll_records), ("max_poll_interval_ms", max_poll_interval_ms)):
+            _check_positive(name, value)
         member_id = base64.urlsafe_b64encode(uuid.uuid4().bytes).decode().rstrip("=")
         self._membership = ShareMembership(
-            group_id=group_id, member_id=f"m{member_id[1:]}", rack_id=client_rack
+            group_id=group_id or "", member_id=f"m{member_id[1:]}", rack_id=client_rack
         )  # the id starts with "m", because Kafka's tools would parse a leading dash as an option
-        self._leaders: dict[int, _Leader] = {}
-        self._known_routes = ShareRoutes()
-        self._buffer = ShareBuffer(max_poll_records)
-        self._prefetch = Prefetch()
-        self._returned = 0, 0.0
-        """The number of records that the last `poll` has returned, and when."""
-        self._active_s = 0.0
-        """When the application last showed that it is alive."""
-        self._unacknowledged: dict[tuple[str, int, int], Acquired] = {}
-        """Returned records that await an acknowledgement, by topic, partition and offset."""
-        self._error: Exception | None = None
-        self._rejected: KafkaError | None = None
-        """The first acknowledgement failure since the last `commit`."""
-        self._wakeup = Signal()
-        self._subscribed = Signal()
+        self._has_group_id = group_id is not None
+        self._returned: dict[int, tuple[ConsumerRecord[Any, Any], Acquired]] = {}
+        """The records that await an acknowledgement, by `id`: two deliveries of one offset may be among them."""
+        self._polled: list[ConsumerRecord[Any, Any]] = []
+        """The records that `poll` has returned last."""
+        self._stop = StopRequest()
 
     def _on_opened(self) -> None:
-        client_thread().call_soon(partial(self._tasks.start_soon, self._keep_membership, self.network))
+        self._reader = ShareReader(self.network, self._tasks, self._membership, self._options)
+        self._lock = client_thread().lock
+        client_thread().call_soon(self._reader.start)
 
     def _on_error(self, error: Exception) -> None:
-        self._error = error
-        self._wakeup.notify()
-
-    def _on_closed(self) -> None:
-        self._wakeup.notify()
+        self._reader.on_error(error)
 
     async def _shutdown(self, *, has_failed: bool) -> None:
-        """Close the sessions, which releases unacknowledged records, and leave the group."""
-        unconfirmed = {node_id for node_id, leader in self._leaders.items() if leader.session.has_acknowledgements}
-        with anyio.move_on_after(CLOSE_TIMEOUT_S), suppress(KafkaError):
-            for leader in list(self._leaders.values()):
-                with suppress(KafkaError):
-                    await self._acknowledge(leader, is_last=True)
-                    unconfirmed.discard(leader.node_id)
-            await self._leave()
-        for node_id in unconfirmed:
-            log.warning(
-                "broker %d has not confirmed the last acknowledgements; the records may be delivered again", node_id
-            )
+        await self._reader.close()
         await self._decoder.aclose()
 
-    async def _leave(self) -> None:
-        await self._tasks.aclose()  # stop the heartbeats first, or they would rejoin the group
-        if (request := self._membership.leave_request()) is not None:
-            await self.network.send_to_coordinator(
-                self._membership.group_id, ApiKey.SHARE_GROUP_HEARTBEAT, request, timeout_ms=1_000
-            )
+    @property
+    def _open_reader(self) -> ShareReader:
+        _ = self.network  # raises if the client is not open
+        return self._reader
 
     @on_client_thread
     async def subscribe(self, topics: str | Collection[str]) -> None:
-        """Subscribe to one or more topics, replacing the previous subscription."""
-        _ = self.network  # raises if the client is not open
-        self._membership.topics = tuple(sorted(set(topic_names(topics))))
-        self._membership.interval_ms = 0
-        self._subscribed.notify()
+        """Subscribe to one or more topics, replacing the previous subscription.
 
-    # records
+        Raises:
+            ValueError: The consumer has no `group_id`, and this is not its one topic.
+        """
+        reader, membership = self._open_reader, self._membership
+        names = tuple(sorted(set(topic_names(topics))))
+        if names and not self._has_group_id:
+            if names != (membership.group_id or names[0],):
+                raise ValueError(
+                    f"cannot subscribe to {', '.join(names)} without a group_id: the group is named after the "
+                    "consumer's one topic. Use one consumer for each queue, or set group_id"
+                )
+            membership.group_id = names[0]
+        reader.subscribe(names)
+
+    # Jobs
+
+    async def run(
+        self,
+        handler: Callable[[ConsumerRecord[K, V]], Awaitable[object]],
+        *,
+        concurrency: int = 16,
+        timeout_ms: int | None = None,
+        handle_sigterm: bool = True,
+    ) -> None:
+        """Await `handler(record)` for each job, with bounded concurrency, until stopped or cancelled.
+
+        A job is accepted when its handler returns. If the handler raises or times out, that is logged, and the job is
+        released for another attempt. The handler may call `reject(record)` to fail a job for good, and
+        `delivery_count(record)` for the number of the attempt.
+
+        Jobs are acquired only for free slots, and their locks are renewed while they run. After `request_stop` or
+        SIGTERM, the acquired jobs finish and the call returns. Cancellation cancels the handlers and releases their
+        jobs. A job can run twice, for example after a broker has failed.
+
+        Args:
+            handler: Processes one job.
+            concurrency: Maximum number of concurrent handlers.
+            timeout_ms: Time after which a handler is cancelled. The default is `max_poll_interval_ms`.
+            handle_sigterm: Stop on SIGTERM, if this is the main thread and the program has no handler for the signal.
+                A second SIGTERM ends the process.
+
+        Raises:
+            KafkaError: A non-retriable error occurred. A job that cannot be decoded is only logged and released.
+            RuntimeError: There is no subscription.
+            ValueError: An argument is invalid, or `share_acquire_mode` is `"batch_optimized"`.
+        """
+        await self._run(handler, concurrency, timeout_ms, in_threads=False, handle_sigterm=handle_sigterm)
+
+    async def _run(
+        self, handler: Any, concurrency: int, timeout_ms: int | None, *, in_threads: bool, handle_sigterm: bool = False
+    ) -> None:
+        hold_s = self._hold_s("run", "timeout_ms", timeout_ms)
+        if not self._membership.topics:
+            raise RuntimeError("the share consumer has no subscription: call subscribe(queue) before run")
+        with self._stop.during_run(handle_sigterm=handle_sigterm) as stop:
+            await JobRunner(self, handler, concurrency, hold_s, stop, in_threads=in_threads).run()
+
+    def request_stop(self) -> None:
+        """Make `run` finish its jobs and return. If `run` has not started, it will return at once.
+
+        Any thread, handler or signal handler may call this. It does not wait.
+        """
+        self._stop.request()
+
+    async def acquire(
+        self, max_records: int = 1, *, timeout_ms: int = 1_000, hold_ms: int | None = None
+    ) -> list[ConsumerRecord[K, V]]:
+        """Acquire records whose locks are renewed until they are acknowledged.
+
+        Unlike `poll`, this accepts nothing, and may be called while earlier records are held, also concurrently. Call
+        `accept`, `release` or `reject` for each record, from any thread and in any order.
+
+        Args:
+            max_records: The maximum number of records.
+            timeout_ms: Maximum time to wait, as for `poll`.
+            hold_ms: Time after which an unacknowledged record is released. The default is `max_poll_interval_ms`.
+
+        Returns:
+            The records; an empty list after the timeout.
+
+        Raises:
+            KafkaError: A non-retriable error occurred, including `DecodeError`.
+            ValueError: An argument is invalid, or `share_acquire_mode` is `"batch_optimized"`.
+        """
+        _check_positive("max_records", max_records)
+        hold_s = self._hold_s("acquire", "hold_ms", hold_ms)
+        await checkpoint()
+        return await self._take(max_records, timeout_ms / 1000, hold_s)
+
+    def _hold_s(self, method: str, name: str, hold_ms: int | None) -> float:
+        _ = self.network  # raises if the client is not open
+        if self._options.batch_records:
+            raise ValueError(f'{method} takes only what it can start: it needs share_acquire_mode="record_limit"')
+        return _check_positive(name, self._options.max_poll_interval_ms if hold_ms is None else hold_ms) / 1000
+
+    # Records
 
     async def poll(self, timeout_ms: int = 1_000, *, max_records: int | None = None) -> list[ConsumerRecord[K, V]]:
         """Acquire records, which are locked for this member until they are acknowledged or the lock expires.
 
         Args:
-            timeout_ms: Maximum time to wait.
+            timeout_ms: Maximum time to wait. Below 100 ms, the fetch continues after the call, for the next one.
             max_records: The default is `max_poll_records`.
 
         Returns:
@@ -216,372 +244,153 @@ class ShareConsumer(Client, Generic[K, V]):
             KafkaError: A non-retriable error occurred, including `DecodeError`.
             RuntimeError: In explicit mode, records of the previous poll are unacknowledged.
         """
-        if self._unacknowledged and self._is_explicit:
-            raise RuntimeError(
-                f"{len(self._unacknowledged)} records are unacknowledged: accept, release or reject them first"
-            )
-        self._accept_unacknowledged()
-        limit = max_records or self._max_records
-        now_s, thread = time.monotonic(), client_thread()
-        deadline_s, (count, returned_s), self._returned = now_s + timeout_ms / 1000, self._returned, (0, 0.0)
-        if count:
-            self._prefetch.on_processed(count, now_s - returned_s)
+        return await self._poll(_check_positive("max_records", max_records or self._max_records), timeout_ms / 1000)
+
+    async def _poll(self, limit: int, timeout_s: float) -> list[ConsumerRecord[K, V]]:
+        if self._polled:
+            if self._is_explicit and (count := sum(id(record) in self._returned for record in self._polled)):
+                raise RuntimeError(f"{count} records are unacknowledged: accept, release or reject them first")
+            self._accept_polled()
         await checkpoint()
-        while True:
-            network = self.network
-            with thread.lock:
-                if self._error is not None:
-                    error, self._error = self._error, None
-                    raise error
-                now_s = self._active_s = time.monotonic()
-                taken = self._buffer.take(limit, now_s)
-                self._unacknowledged.update((_at(one.record), one) for one in taken)
-                if not taken:
-                    thread.call_soon(partial(self._start_fetching, network, limit))
-                wakeup = self._wakeup.next()
-            if taken and (records := await self._decode(taken)):
-                self._returned = len(records), now_s
+        records = await self._take(limit, timeout_s, 0.0)
+        self._polled += records
+        return records
+
+    async def _take(
+        self, limit: int, timeout_s: float, hold_s: float, stop: Event | None = None
+    ) -> list[ConsumerRecord[Any, Any]]:
+        """Acquire and decode records. Their locks are renewed for `hold_s`."""
+        reader, deadline_s = self._open_reader, time.monotonic() + timeout_s
+        while taken := await reader.take(limit, timeout_s, stop):
+            records = await self._decode(taken) if self._decoder.is_needed else [one.record for one in taken]
+            now_s = time.monotonic()
+            for record, one in zip(records, taken, strict=False):
+                one.renew_until_s = hold_s and now_s + hold_s
+                self._returned[id(record)] = record, one
+            if records:
                 return records
-            if now_s >= deadline_s:
-                return []
-            if not taken:
-                await wakeup.wait(deadline_s - now_s)
+            timeout_s = deadline_s - now_s
+        return []
 
     async def _decode(self, taken: list[Acquired]) -> list[ConsumerRecord[Any, Any]]:
-        records = [one.record for one in taken]
-        if not self._decoder.is_needed:
-            return records
-        decoded, error = self._decoder.decode(records)
-        if error is not None:
-            self._put_back(taken[len(decoded) or 1 :])
-        if error is not None and not decoded:
-            try:
-                if await self._decoder.dispose(records[0], error):
-                    self._settle(Acknowledgement.REJECT, records[:1])
-            except KafkaError:
-                self._settle(Acknowledgement.RELEASE, records[:1])
-                raise
-            finally:  # a wait for the schema registry must not count as a delivery attempt
-                self._put_back(taken[:1])
+        """Decode the first records, and put the others back. A first record that fails follows `on_decode_error`."""
+        decoded: list[ConsumerRecord[Any, Any]] = []
+        outcome = None
+        try:
+            records, error = self._decoder.decode([one.record for one in taken])
+            if error is not None and not records and await self._decoder.dispose(taken[0].record, error):
+                outcome = Acknowledgement.REJECT
+            decoded = records
+        except KafkaError:
+            outcome = Acknowledgement.RELEASE
+            raise
+        finally:  # a wait for the schema registry must not count as a delivery attempt
+            if len(decoded) < len(taken):
+                with self._lock:
+                    self._reader.put_back(taken[len(decoded) + (outcome is not None) :])
+                    if outcome is not None:
+                        taken[0].session.acknowledge(taken[0], outcome, time.monotonic())
+                        self._reader.send_soon()
         return decoded
-
-    @locked
-    def _put_back(self, taken: list[Acquired]) -> None:
-        self._buffer.put_back([one for one in taken if self._unacknowledged.pop(_at(one.record), None)])
 
     def __aiter__(self) -> Self:
         return self
 
     async def __anext__(self) -> ConsumerRecord[K, V]:
         """Return the next record. In implicit mode, this accepts the previous one."""
-        while not (records := await self.poll(max_records=1)):
-            pass
-        return records[0]
+        return (await self._poll(1, math.inf))[0]
 
     def delivery_count(self, record: ConsumerRecord[Any, Any]) -> int:
         """Return how often a record has been delivered, including this time.
 
         Raises:
-            KeyError: The record is already acknowledged, or the session with its broker has ended.
+            KeyError: The record is already acknowledged.
         """
-        return self._unacknowledged[_at(record)].delivery_count
+        if (entry := self._returned.get(id(record))) is None:
+            raise KeyError(f"{_place(record)} is already acknowledged")
+        return entry[1].delivery_count
 
     def accept(self, *records: ConsumerRecord[Any, Any]) -> None:
-        """Mark records as processed. The acknowledgement is sent within a second, or by `commit`."""
-        self._settle(Acknowledgement.ACCEPT, records)
+        """Mark records as processed. Any thread may call this. It does not wait for the broker, as `commit` does."""
+        self._acknowledge(Acknowledgement.ACCEPT, records)
 
     def release(self, *records: ConsumerRecord[Any, Any]) -> None:
-        """Make records available for redelivery. The acknowledgement is sent within a second, or by `commit`."""
-        self._settle(Acknowledgement.RELEASE, records)
+        """Make records available for redelivery. Like `accept`, this does not wait."""
+        self._acknowledge(Acknowledgement.RELEASE, records)
 
     def reject(self, *records: ConsumerRecord[Any, Any]) -> None:
-        """Archive records without redelivery. The acknowledgement is sent within a second, or by `commit`."""
-        self._settle(Acknowledgement.REJECT, records)
+        """Archive records without redelivery; in a queue, they become dead letters. This does not wait."""
+        self._acknowledge(Acknowledgement.REJECT, records)
 
     @locked
-    def _accept_unacknowledged(self) -> None:
-        self.accept(*(one.record for one in self._unacknowledged.values()))
+    def _acknowledge(self, outcome: Acknowledgement, records: Collection[ConsumerRecord[Any, Any]]) -> None:
+        if not records:
+            return
+        for record in records:
+            if id(record) not in self._returned:
+                self._on_not_held(record)
+            self._settle(outcome, (record,))
+        self._reader.send_soon()
 
-    @locked
-    def _settle(self, kind: Acknowledgement, records: Collection[ConsumerRecord]) -> None:
-        for at in map(_at, records):
-            if (one := self._unacknowledged.pop(at, None)) is None:
-                self._on_rejected(at[0], at[1], ErrorCode.INVALID_RECORD_STATE)
-            else:
-                one.lock.session.acknowledge(one.lock.place, (at[2],), kind)
+    def _settle(self, outcome: Acknowledgement, records: Iterable[ConsumerRecord[Any, Any]]) -> None:
+        """Queue the outcome of those records that have none yet. The next `_take` or `send_soon` sends it."""
+        with self._lock:
+            now_s = time.monotonic()
+            for record in records:
+                if (entry := self._returned.pop(id(record), None)) is None:
+                    continue
+                one = entry[1]
+                if one.outcome is not None and outcome is not Acknowledgement.RELEASE:
+                    self._on_not_held(record)
+                one.session.acknowledge(one, outcome, now_s)
+
+    def _accept_polled(self) -> None:
+        polled, self._polled = self._polled, []
+        self._settle(Acknowledgement.ACCEPT, polled)
+
+    def _on_not_held(self, record: ConsumerRecord[Any, Any]) -> None:
+        text = f"{_place(record)} is already acknowledged or released: INVALID_RECORD_STATE"
+        log.warning("%s; the later acknowledgement has no effect", text)
+        self._reader.rejected = self._reader.rejected or KafkaError(ErrorCode.INVALID_RECORD_STATE, text)
 
     @on_client_thread
     async def renew(self, *records: ConsumerRecord[Any, Any]) -> None:
-        """Extend the locks of these records, or of all that `poll` has returned and that are unacknowledged (KIP-1222).
+        """Extend the locks of these records, or of all returned records that are unacknowledged (KIP-1222).
 
         Raises:
             KafkaError: A lock has expired, so another member may have the record, or the broker cannot renew locks.
         """
-        self._active_s = time.monotonic()
-        by_leader: dict[int, dict[Place, list[int]]] = {}
-        for at in [_at(record) for record in records] or list(self._unacknowledged):
-            if (one := self._unacknowledged.get(at)) is None:
-                self._on_rejected(at[0], at[1], ErrorCode.INVALID_RECORD_STATE)
-            else:
-                by_leader.setdefault(one.lock.node_id, {}).setdefault(one.lock.place, []).append(at[2])
-        for node_id, offsets in by_leader.items():
-            leader = self._leaders[node_id]
-            async with leader.lock:
-                self._on_all_rejected(await self._send_acknowledgements(leader, leader.session.renew_request(offsets)))
-        self._raise_rejected()
+        entries = [self._returned.get(id(record), (record, None)) for record in records] or [*self._returned.values()]
+        await self._open_reader.renew([one for _, one in entries if one is not None])
+        for record, one in entries:
+            is_held = one is not None and not one.is_ended and one.outcome is None
+            code = one.renewal_error if one is not None and is_held else ErrorCode.INVALID_RECORD_STATE
+            if code is not ErrorCode.NONE and (records or id(record) in self._returned):
+                raise KafkaError(code, f"the lock of {_place(record)} was not renewed: {code.name}")
 
     @on_client_thread
     async def commit(self) -> None:
-        """Send pending acknowledgements now (ShareAcknowledge). Implicit mode first accepts all returned records.
+        """Send pending acknowledgements, and wait for the brokers. Implicit mode first accepts the last `poll`.
 
         Raises:
             KafkaError: An acknowledgement failed since the last `commit`. Its records may be redelivered.
         """
+        reader = self._open_reader
         if not self._is_explicit:
-            self._accept_unacknowledged()
-        for leader in list(self._leaders.values()):
-            if leader.session.has_acknowledgements or leader.fetch_acknowledges is not False:
-                await self._acknowledge(leader)  # also waits for those that are in flight
-        self._raise_rejected()
-
-    def _raise_rejected(self) -> None:
-        rejected, self._rejected = self._rejected, None
+            self._accept_polled()
+        limit_ms = self._options.fetch_max_wait_ms + self._request_timeout_ms
+        if not await reader.flush(limit_ms / 1000):
+            raise ConnectionLost(f"the acknowledgements were not confirmed within {limit_ms} ms")
+        rejected, reader.rejected = reader.rejected, None
         if rejected is not None:
             raise rejected.with_traceback(None)
 
-    # Requests to partition leaders
 
-    def _start_fetching(self, network: Network, limit: int) -> None:
-        """Start the fetches that are due. Leaders take turns where concurrent fetches could acquire a surplus.
-
-        Without a prefetch, that is all leaders. With a small one, it is those that had records.
-        """
-        if self._buffer:
-            return  # a response has arrived since `poll` found nothing
-        prefetch, membership = self._prefetch, self._membership
-        prefetch.on_exhausted()
-        wanted, now_s = self._routes(network).by_leader, time.monotonic()
-        for node_id in wanted.keys() - self._leaders.keys():
-            self._leaders[node_id] = _Leader(node_id, membership.group_id, membership.member_id)
-        leaders = [] if prefetch.is_bulk else [self._leaders[node_id] for node_id in wanted]
-        in_turn = [one for one in leaders if one.may_have_records or not prefetch.records]
-        chosen = min((one for one in in_turn if not one.is_fetching), key=lambda one: one.fetched_s, default=None)
-        if any(one.is_fetching and now_s < one.fetched_s + TURN_S for one in in_turn):
-            chosen = None
-        for leader in self._leaders.values():
-            if leader.is_fetching:
-                continue
-            if leader is chosen or (leader.node_id in wanted and leader not in in_turn):
-                wait_ms = self._limits[0]
-                if leader is chosen and len(in_turn) > 1:
-                    # Kafka's first response in a session is often empty, unless it may wait.
-                    is_urgent = leader.session.epoch and any(
-                        one.may_have_records for one in in_turn if one is not leader
-                    )
-                    wait_ms = 0 if is_urgent else min(wait_ms, ROUND_MS) // len(in_turn)
-                else:
-                    leader.may_have_records = False
-                leader.is_fetching, leader.fetched_s = True, now_s
-                self._tasks.start_soon(self._fetch, network, leader, wanted[leader.node_id], limit, wait_ms)
-            elif leader.session.has_acknowledgements:
-                self._tasks.start_soon(self._in_background, self._acknowledge, leader)
-
-    def _routes(self, network: Network) -> ShareRoutes:
-        self._known_routes.update(network.view, self._membership.assignment)
-        return self._known_routes
-
-    async def _fetch(
-        self, network: Network, leader: _Leader, wanted: Collection[Place], limit: int, wait_ms: int
-    ) -> None:
-        _, min_bytes, max_bytes = self._limits
-        try:
-            try:
-                async with leader.lock:
-                    leader.fetch_acknowledges = leader.session.has_acknowledgements
-                    request = leader.session.fetch_request(
-                        wanted,
-                        max_wait_ms=wait_ms,
-                        min_bytes=min_bytes,
-                        max_bytes=max_bytes,
-                        max_records=max(limit, self._prefetch.records),
-                        is_limit_strict=not self._prefetch.is_bulk,
-                    )
-                    response: ShareFetchResponse = await self._request(network, leader, ApiKey.SHARE_FETCH, request)
-            finally:
-                leader.may_have_records, leader.fetch_acknowledges = False, None
-            leader.lock_duration_s = (response.acquisition_lock_timeout_ms or math.inf) / 1000
-            names, errors = self._routes(network).names, []
-            for topic in response.responses:
-                for data in topic.partitions:
-                    assert topic.topic_id is not None
-                    try:
-                        self._take(leader, (topic.topic_id, data.partition_index), names.get(topic.topic_id, ""), data)
-                    except KafkaError as error:  # continue: the broker has locked the other partitions' records anyway
-                        errors.append(error)
-            if errors:
-                raise errors[0]
-        except KafkaError as error:
-            await self._after_failure(network, error)
-        finally:
-            leader.is_fetching = False
-            self._wakeup.notify()
-
-    def _take(self, leader: _Leader, place: Place, topic: str, data: PartitionData) -> None:
-        """Buffer the acquired records of a partition. Raises `KafkaError`."""
-        if data.acknowledge_error_code:
-            self._on_rejected(topic, data.partition_index, ErrorCode(data.acknowledge_error_code))
-        if data.error_code is not ErrorCode.NONE:
-            raise KafkaError(data.error_code, f"{topic}-{data.partition_index}: {data.error_code.name}")
-        if data.acquired_records:
-            now_s, leader.may_have_records = time.monotonic(), True
-            lock = Lock(leader.node_id, leader.session, place, now_s, now_s + leader.lock_duration_s)
-            self._buffer.add(lock, TopicPartition(topic, data.partition_index), data, now_s)
-            if not leader.is_keeping_locks:
-                leader.is_keeping_locks = True
-                self._tasks.start_soon(self._keep_locks, leader)
-
-    async def _keep_locks(self, leader: _Leader) -> None:
-        """While this member has records of a leader, send its acknowledgements and renew what it has buffered."""
-        while (
-            leader.session.has_acknowledgements
-            or self._buffer.offsets(leader.node_id)
-            or any(one.lock.node_id == leader.node_id for one in self._unacknowledged.values())
-        ):
-            await anyio.sleep(leader.upkeep_s)
-            self._buffer.release_older(leader.node_id, time.monotonic() - LOCKS_MAX * leader.lock_duration_s)
-            if not leader.is_fetching:
-                await self._in_background(self._acknowledge, leader)
-                await self._in_background(self._renew_buffered, leader)
-        leader.is_keeping_locks = False
-
-    async def _renew_buffered(self, leader: _Leader) -> None:
-        """Extend the locks of buffered records, so that none expires unseen, and `poll` returns them with a fresh one.
-
-        An application that has called neither `poll` nor `renew` for the duration of a lock may hang. Its buffered
-        records then expire, so that other members get them.
-        """
-        async with leader.lock:
-            now_s = time.monotonic()
-            if now_s > self._active_s + leader.lock_duration_s:
-                return
-            ends_s, buffered = now_s + leader.lock_duration_s, self._buffer.offsets(leader.node_id)
-            due = [lock for lock in buffered if now_s < lock.ends_s <= ends_s - leader.upkeep_s]
-            due_by_place = {lock.place: lock for lock in due}
-            request = leader.session.renew_request({place: buffered[lock] for place, lock in due_by_place.items()})
-            rejected = await self._send_acknowledgements(leader, request)
-        for place, lock in due_by_place.items():
-            if place not in rejected:  # the group may have disabled renewal
-                lock.ends_s = ends_s
-
-    async def _in_background(self, send: Callable[[_Leader], Awaitable[None]], leader: _Leader) -> None:
-        try:
-            await send(leader)
-        except KafkaError as error:
-            self._rejected = self._rejected or error
-            await self._after_failure(self.network, error)
-
-    async def _acknowledge(self, leader: _Leader, *, is_last: bool = False) -> None:
-        """Send pending acknowledgements. Raises `KafkaError` if the whole request fails."""
-        async with leader.lock:
-            request = leader.session.acknowledge_request(is_last=is_last)
-            self._on_all_rejected(await self._send_acknowledgements(leader, request))
-
-    async def _send_acknowledgements(
-        self, leader: _Leader, request: ShareAcknowledgeRequest | None
-    ) -> dict[Place, ErrorCode]:
-        """Send a request under the leader's lock, and return the partitions' errors. May raise `KafkaError`."""
-        if request is None:
-            return {}
-        response: ShareAcknowledgeResponse = await self._request(
-            self.network, leader, ApiKey.SHARE_ACKNOWLEDGE, request
-        )
-        return {
-            (topic.topic_id, data.partition_index): data.error_code
-            for topic in response.responses
-            for data in topic.partitions
-            if data.error_code is not ErrorCode.NONE and topic.topic_id is not None
-        }
-
-    def _on_all_rejected(self, errors: Mapping[Place, ErrorCode]) -> None:
-        for (topic_id, index), code in errors.items():
-            self._on_rejected(self._known_routes.names.get(topic_id, ""), index, code)
-
-    async def _request(self, network: Network, leader: _Leader, api: ApiKey, request: object) -> Any:
-        """Send one request of a session. A `KafkaError` ends the session."""
-        has_response = False
-        try:
-            limit_ms = self._limits[0] + self._request_timeout_ms
-            response = await network.send(leader.node_id, api, request, timeout_ms=limit_ms)
-            if response.error_code is not ErrorCode.NONE:
-                raise KafkaError(response.error_code, response.error_message)
-            leader.session.on_response()
-            has_response = True
-            return response
-        finally:
-            if not has_response:
-                if leader.fetch_acknowledges or leader.session.has_acknowledgements:
-                    text = f"the session with broker {leader.node_id} ended with acknowledgements unconfirmed"
-                    self._rejected = self._rejected or KafkaError(ErrorCode.SHARE_SESSION_NOT_FOUND, text)
-                leader.session.on_lost()
-                self._buffer.discard(leader.node_id)
-                held = self._unacknowledged.items()
-                self._unacknowledged = {at: one for at, one in held if one.lock.node_id != leader.node_id}
-
-    def _on_rejected(self, topic: str, partition: int, code: ErrorCode) -> None:
-        """Record a failed acknowledgement: the records may be processed twice."""
-        text = f"{topic}-{partition}: the broker rejected an acknowledgement: {code.name}"
-        log.warning("%s; the records may be delivered again", text)
-        self._rejected = self._rejected or KafkaError(code, text)
-
-    async def _after_failure(self, network: Network, error: KafkaError) -> None:
-        if error.code in _SESSION_LOST:
-            return
-        if not error.retriable:
-            self._error = error
-            return
-        await anyio.sleep(RETRY_BACKOFF_MS / 1000)
-        with suppress(KafkaError):
-            await network.refresh(self._membership.topics)
-
-    # Group membership
-
-    async def _keep_membership(self, network: Network) -> None:
-        """Send heartbeats from the first `subscribe` until the consumer closes."""
-        membership, delays_ms = self._membership, backoff(UNASSIGNED_HEARTBEAT_MS)
-        while True:
-            if not membership.topics:
-                await self._subscribed.wait()
-            try:
-                response = await network.send_to_coordinator(
-                    membership.group_id, ApiKey.SHARE_GROUP_HEARTBEAT, membership.heartbeat_request()
-                )
-                membership.on_heartbeat(response)
-                await self._resolve_topic_ids(network)
-            except KafkaError as error:
-                if error.code in (ErrorCode.NOT_COORDINATOR, ErrorCode.COORDINATOR_NOT_AVAILABLE):
-                    network.invalidate_coordinator(membership.group_id)
-                if not network.is_transient(error):
-                    where = f"share group {membership.group_id!r} of {', '.join(membership.topics)}"
-                    self._on_error(
-                        error if isinstance(error, ConnectionLost) else KafkaError(error.code, f"{where}: {error}")
-                    )
-                    await anyio.sleep(1)
-                if isinstance(error, ConnectionLost):
-                    membership.on_lost()
-                await anyio.sleep(RETRY_BACKOFF_MS / 1000)
-                continue
-            self._wakeup.notify()
-            # New partitions are assigned shortly after the first member joins.
-            if membership.assignment:
-                delays_ms = backoff(UNASSIGNED_HEARTBEAT_MS)
-            delay_ms = math.inf if membership.assignment else next(delays_ms)
-            with anyio.move_on_after(min(delay_ms, membership.interval_ms) / 1000):
-                await self._subscribed.wait()
-
-    async def _resolve_topic_ids(self, network: Network) -> None:
-        if not self._routes(network).is_complete:
-            await network.refresh(self._membership.topics)
+def _check_positive(name: str, value: int) -> int:
+    if value < 1:
+        raise ValueError(f"{name}={value}: it must be at least 1")
+    return value
 
 
-def _at(record: ConsumerRecord) -> tuple[str, int, int]:
-    return record.topic, record.partition, record.offset
+def _place(record: ConsumerRecord[Any, Any]) -> str:
+    return f"the record of {record.topic}-{record.partition} at offset {record.offset}"

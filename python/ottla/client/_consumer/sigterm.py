@@ -1,4 +1,4 @@
-"""Turns SIGTERM into a graceful stop of every `Consumer.run` in the process, unless the program handles it."""
+"""Turns SIGTERM into a graceful stop of every consumer's `run` in the process, unless the program handles it."""
 
 from __future__ import annotations
 

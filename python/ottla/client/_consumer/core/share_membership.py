@@ -58,9 +58,13 @@ class ShareMembership:
     def on_lost(self) -> None:
         self.member_epoch, self.assignment, self.interval_ms = 0, (), 0
 
+    def on_unknown(self) -> None:
+        """Rejoin after a heartbeat without a response. Fetching continues: leaders do not check the membership."""
+        self.member_epoch = 0
+
     def leave_request(self) -> ShareGroupHeartbeatRequest | None:
         """Build the leave heartbeat, or `None` if the member never joined."""
-        if self.member_epoch == 0:
+        if self.member_epoch == 0 and not self.assignment:
             return None
         return ShareGroupHeartbeatRequest(
             group_id=self.group_id, member_id=self.member_id, member_epoch=LEAVE_EPOCH, subscribed_topic_names=None

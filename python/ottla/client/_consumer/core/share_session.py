@@ -1,14 +1,18 @@
-"""A share session with one leader: the fetched partitions and pending acknowledgements (KIP-932).
+"""A share session with one leader: the records that this member holds, and their acknowledgements (KIP-932).
 
-The leader numbers the requests, and releases all acquired records when the session ends. So only one request is in
-flight at a time, and a lost response ends the session.
+The leader numbers the requests of a session as they arrive. So a ShareAcknowledge on a second connection can follow a
+ShareFetch that is still waiting for records. If it overtakes the fetch, the leader rejects it, and it is sent again.
+
+A leader accepts or rejects the acknowledgements of a partition together. When it rejects several, each is sent again
+alone, so that one expired lock does not make the other records be delivered twice.
 """
 
 from __future__ import annotations
 
+import math
 import uuid
-from collections.abc import Collection, Iterable, Mapping
-from dataclasses import dataclass, field
+from collections.abc import Callable, Collection, Iterable, Mapping
+from dataclasses import dataclass
 from enum import IntEnum
 from typing import Any, Final
 
@@ -17,13 +21,24 @@ from ottla._protocol.messages import share_acknowledge, share_fetch
 from ottla._protocol.messages.share_acknowledge import ShareAcknowledgeRequest
 from ottla._protocol.messages.share_fetch import ShareFetchRequest
 from ottla.client._network.core.cluster import ClusterView
+from ottla.errors import ErrorCode
 
 LAST_EPOCH: Final = -1
+EPOCH_MAX: Final = 2**31 - 1
 BATCH_OPTIMIZED: Final = 0
 RECORD_LIMIT: Final = 1
 """The acquire mode in which a leader does not exceed `max_records` to complete a batch (KIP-1206)."""
 Place = tuple[uuid.UUID, int]
 """A topic's id and a partition."""
+MOVED: Final = frozenset(
+    {
+        ErrorCode.NOT_LEADER_OR_FOLLOWER,
+        ErrorCode.FENCED_LEADER_EPOCH,
+        ErrorCode.UNKNOWN_TOPIC_OR_PARTITION,
+        ErrorCode.UNKNOWN_TOPIC_ID,
+    }
+)
+"""The broker no longer leads the partition, so its locks are gone."""
 
 
 class Acknowledgement(IntEnum):
@@ -40,8 +55,37 @@ class Acknowledgement(IntEnum):
     """Extend the record's lock."""
 
 
+@dataclass(slots=True, eq=False)
+class Acquired:
+    """One delivery of a record to this member. Times are on the monotonic clock."""
+
+    session: ShareSession
+    place: Place
+    topic: str
+    offset: int
+    delivery_count: int
+    lock_ends_s: float
+    renew_until_s: float = math.inf
+    """Until when the lock is renewed automatically. 0 for a record that the application renews."""
+    record: Any = None
+    """The `ConsumerRecord`, once it is read from its batch."""
+    outcome: Acknowledgement | None = None
+    renewal_error: ErrorCode = ErrorCode.NONE
+    is_suspect: bool = False
+    """Whether a rejected request has named this record."""
+    is_ended: bool = False
+    """Whether the member no longer holds the record: its outcome is confirmed, or its lock is known to be gone."""
+
+    def __str__(self) -> str:
+        return f"{self.topic}-{self.place[1]} at offset {self.offset}"
+
+
+Sent = dict[Place, list[Acquired]]
+"""The records that one request acknowledges or renews."""
+
+
 class ShareRoutes:
-    """The assigned partitions by leader. They are computed again only when the assignment or the metadata changes."""
+    """The assigned partitions of the subscribed topics, by leader. They are computed again only after a change."""
 
     def __init__(self) -> None:
         self.names: dict[uuid.UUID, str] = {}
@@ -49,145 +93,263 @@ class ShareRoutes:
         self.by_leader: dict[int, frozenset[Place]] = {}
         self.is_complete = True
         """Whether every assigned partition has a known leader."""
-        self._topics: object = None
-        self._assignment: object = None
+        self._inputs: tuple[object, object, object] = None, None, None
 
-    def update(self, view: ClusterView, assignment: tuple[Place, ...]) -> None:
-        if view.topics is self._topics and assignment is self._assignment:
+    def update(self, view: ClusterView, assignment: tuple[Place, ...], topics: tuple[str, ...]) -> None:
+        before = self._inputs
+        if view.topics is before[0] and assignment is before[1] and topics is before[2]:
             return
-        self._topics, self._assignment = view.topics, assignment
+        self._inputs = view.topics, assignment, topics
         self.names = {topic.topic_id: topic.name for topic in view.topics.values() if topic.topic_id is not None}
         found: dict[int | None, list[Place]] = {}
         for place in assignment:
-            found.setdefault(view.leader(TopicPartition(self.names.get(place[0], ""), place[1])), []).append(place)
+            if (name := self.names.get(place[0])) is None or name in topics:
+                found.setdefault(view.leader(TopicPartition(name or "", place[1])), []).append(place)
         self.by_leader = {leader: frozenset(places) for leader, places in found.items() if leader is not None}
         self.is_complete = None not in found
 
 
-@dataclass(slots=True, kw_only=True)
 class ShareSession:
-    """The session with one leader. Each request carries the pending acknowledgements."""
+    """The session with one leader. At most one ShareFetch and one ShareAcknowledge are in flight."""
 
-    group_id: str
-    member_id: str
-    epoch: int = 0
-    """The session epoch of the next request. 0 opens a session."""
-    _fetched: frozenset[Place] = frozenset()
-    """The partitions in the leader's copy of the session."""
-    _pending: dict[Place, dict[int, Acknowledgement]] = field(default_factory=dict)
-
-    def acknowledge(self, place: Place, offsets: Iterable[int], kind: Acknowledgement) -> None:
-        if new := dict.fromkeys(offsets, kind):
-            self._pending.setdefault(place, {}).update(new)
+    def __init__(self, group_id: str, member_id: str, on_failed: Callable[[list[Acquired], ErrorCode], None]) -> None:
+        """Create a session that is not open yet. `on_failed` receives records whose acknowledgement has failed."""
+        self._group_id, self._member_id, self._on_failed = group_id, member_id, on_failed
+        self.epoch = 0
+        """The session epoch of the next request. 0 opens a session."""
+        self.lock_duration_s = math.inf
+        self.held: dict[tuple[Place, int], Acquired] = {}
+        """The records that are acquired, until their acknowledgement is confirmed or their lock is lost."""
+        self.pending: list[Acquired] = []
+        """The records whose outcome has yet to be sent."""
+        self.pending_since_s = 0.0
+        self.renewals: list[Acquired] = []
+        """The records whose renewal has yet to be sent."""
+        self.in_fetch: Sent | None = None
+        """What the ShareFetch in flight acknowledges. None if there is no such request."""
+        self.in_acknowledge: Sent | None = None
+        self.is_renewing = False
+        """Whether the ShareAcknowledge in flight renews locks."""
+        self._fetched: frozenset[Place] = frozenset()
+        """The partitions in the leader's copy of the session."""
 
     @property
-    def has_acknowledgements(self) -> bool:
-        return bool(self._pending)
+    def has_unconfirmed(self) -> bool:
+        """Whether acknowledgements are waiting or in flight."""
+        return bool(self.pending or self.in_fetch or (self.in_acknowledge and not self.is_renewing))
+
+    def add(self, place: Place, topic: str, ranges: Iterable[Any], now_s: float) -> list[Acquired]:
+        """Hold the records of a response's `acquired_records`, and return them."""
+        ends_s, held = now_s + self.lock_duration_s, self.held
+        found = [
+            Acquired(self, place, topic, offset, one.delivery_count, ends_s)
+            for one in ranges
+            for offset in range(one.first_offset, one.last_offset + 1)
+        ]
+        for new in found:
+            if (old := held.setdefault((place, new.offset), new)) is not new:
+                old.is_ended, held[place, new.offset] = True, new
+        return found
+
+    def forget(self, one: Acquired) -> None:
+        """Stop holding a record."""
+        if not one.is_ended:
+            one.is_ended = True
+            del self.held[one.place, one.offset]
+
+    def acknowledge(self, one: Acquired, outcome: Acknowledgement, now_s: float) -> None:
+        """Queue the outcome of a record, unless it has one."""
+        if one.outcome is not None:
+            return
+        one.outcome = outcome
+        if one.is_ended:
+            self._on_failed([one], ErrorCode.INVALID_RECORD_STATE)
+            return
+        if not self.pending:
+            self.pending_since_s = now_s
+        self.pending.append(one)
+
+    # Requests
 
     def fetch_request(
         self,
-        wanted: Collection[Place],
+        wanted: frozenset[Place],
+        now_s: float,
         *,
         max_wait_ms: int,
         min_bytes: int,
         max_bytes: int,
         max_records: int,
-        is_limit_strict: bool = False,
+        is_limit_strict: bool,
     ) -> ShareFetchRequest:
-        """Build a fetch for exactly these partitions. Passing the same `frozenset` again avoids comparing them."""
-        wanted = frozenset(wanted)
-        pending, self._pending = self._pending if self.epoch else {}, {}
-        before = self._fetched if self.epoch else frozenset()
-        new, gone = (frozenset[Place](),) * 2 if wanted is before else (wanted - before, before - wanted)
-        self._fetched = wanted
-        partitions = {
-            (topic_id, index): share_fetch.FetchPartition(
-                partition_index=index,
-                acknowledgement_batches=_batches(share_fetch.AcknowledgementBatch, pending.get((topic_id, index), {})),
-            )
-            for topic_id, index in sorted(new | pending.keys())
-        }
+        """Build a fetch for exactly these partitions. It carries pending acknowledgements, unless it is the first."""
+        sent: Sent = {}
+        if self.epoch and self.pending:
+            sent, self.pending = _select(self.pending, now_s)
+            self._drop_lost(sent)
+        self.in_fetch = sent
+        before, self._fetched = self._fetched if self.epoch else frozenset(), wanted
+        named: Collection[Place] = sent
+        forgotten: tuple[share_fetch.ForgottenTopic, ...] = ()
+        if wanted is not before or not wanted.issuperset(sent):  # naming a partition adds it to the session
+            named = sorted((wanted - before).union(sent))
+            gone = _by_topic(sorted(before.union(sent) - wanted)).items()
+            forgotten = tuple(share_fetch.ForgottenTopic(topic_id=key, partitions=tuple(rows)) for key, rows in gone)
         return ShareFetchRequest(
-            group_id=self.group_id,
-            member_id=self.member_id,
-            share_session_epoch=self.epoch,
+            group_id=self._group_id,
+            member_id=self._member_id,
+            share_session_epoch=self._next_epoch(),
             max_wait_ms=max_wait_ms,
             min_bytes=min_bytes,
             max_bytes=max_bytes,
             max_records=max_records,
             batch_size=max_records,
             share_acquire_mode=RECORD_LIMIT if is_limit_strict else BATCH_OPTIMIZED,
-            topics=tuple(
-                share_fetch.FetchTopic(topic_id=topic_id, partitions=tuple(rows))
-                for topic_id, rows in _by_topic(partitions).items()
+            topics=_topics(
+                share_fetch.FetchTopic, share_fetch.FetchPartition, share_fetch.AcknowledgementBatch, named, sent
             ),
-            forgotten_topics_data=tuple(
-                share_fetch.ForgottenTopic(topic_id=topic_id, partitions=tuple(rows))
-                for topic_id, rows in _by_topic({place: place[1] for place in sorted(gone)}).items()
-            ),
+            forgotten_topics_data=forgotten,
         )
 
-    def acknowledge_request(self, *, is_last: bool = False) -> ShareAcknowledgeRequest | None:
-        """Build a request that only acknowledges, or `None` if there is no session or nothing to send.
+    def acknowledge_request(self, now_s: float, *, may_close: bool = False) -> ShareAcknowledgeRequest:
+        """Build a request with the queued renewals, or else with the pending acknowledgements.
 
-        `is_last` closes the session, which releases unacknowledged records.
+        With `may_close`, the request ends the session if no acknowledgement remains. That releases the other records.
         """
-        if not self.epoch or not (self._pending or is_last):
-            return None
-        pending, self._pending = self._pending, {}
-        return self._request_with(pending, LAST_EPOCH if is_last else self.epoch)
-
-    def renew_request(self, offsets: Mapping[Place, Iterable[int]]) -> ShareAcknowledgeRequest | None:
-        """Build a request that only extends locks, or `None` if there is no session or nothing to renew.
-
-        It carries no pending acknowledgement, because a leader rejects those of a partition together.
-        """
-        renewals = {place: dict.fromkeys(some, Acknowledgement.RENEW) for place, some in offsets.items()}
-        return self._request_with(renewals, self.epoch) if self.epoch and renewals else None
-
-    def _request_with(
-        self, pending: Mapping[Place, Mapping[int, Acknowledgement]], epoch: int
-    ) -> ShareAcknowledgeRequest:
-        partitions = {
-            place: share_acknowledge.AcknowledgePartition(
-                partition_index=place[1],
-                acknowledgement_batches=_batches(share_acknowledge.AcknowledgementBatch, pending[place]),
-            )
-            for place in sorted(pending)
-        }
+        self.is_renewing = bool(self.renewals)
+        if self.is_renewing:
+            sent, self.renewals = _select([one for one in set(self.renewals) if one.outcome is None], now_s)
+        else:
+            sent, self.pending = _select(self.pending, now_s)
+        self._drop_lost(sent)
+        self.in_acknowledge, epoch = sent, self._next_epoch()
+        if may_close and not self.is_renewing and not self.pending:
+            epoch, self.epoch = LAST_EPOCH, 0
+        classes = share_acknowledge.AcknowledgeTopic, share_acknowledge.AcknowledgePartition
         return ShareAcknowledgeRequest(
-            group_id=self.group_id,
-            member_id=self.member_id,
+            group_id=self._group_id,
+            member_id=self._member_id,
             share_session_epoch=epoch,
-            topics=tuple(
-                share_acknowledge.AcknowledgeTopic(topic_id=topic_id, partitions=tuple(rows))
-                for topic_id, rows in _by_topic(partitions).items()
-            ),
-            is_renew_ack=any(Acknowledgement.RENEW in offsets.values() for offsets in pending.values()),
+            topics=_topics(*classes, share_acknowledge.AcknowledgementBatch, sent, sent),
+            is_renew_ack=self.is_renewing,
         )
 
-    def on_response(self) -> None:
-        """Advance the epoch after a successful request."""
-        self.epoch = 1 if self.epoch == 2**31 - 1 else self.epoch + 1
+    def _next_epoch(self) -> int:
+        epoch, self.epoch = self.epoch, self.epoch % EPOCH_MAX + 1
+        return epoch
 
-    def on_lost(self) -> None:
-        """Reset the session. Acquired records may already belong to other members."""
-        self.epoch, self._fetched, self._pending = 0, frozenset(), {}
+    def _drop_lost(self, sent: Sent) -> None:
+        for place in [place for place, records in sent.items() if records[0].is_ended]:
+            self._fail(sent.pop(place), ErrorCode.INVALID_RECORD_STATE)
+
+    # Responses
+
+    def on_fetched(self, errors: Mapping[Place, ErrorCode], now_s: float) -> None:
+        """Apply the acknowledgement errors of a ShareFetch response. Call it before `add`."""
+        sent, self.in_fetch = self.in_fetch, None
+        if sent:
+            self._on_outcomes(sent, errors, now_s)
+
+    def on_acknowledged(self, errors: Mapping[Place, ErrorCode], now_s: float) -> None:
+        """Apply the partitions' errors of a ShareAcknowledge response."""
+        sent, self.in_acknowledge = self.in_acknowledge or {}, None
+        if not self.is_renewing:
+            self._on_outcomes(sent, errors, now_s)
+            return
+        for place, records in sent.items():
+            code = errors.get(place, ErrorCode.NONE)
+            for one in records:
+                one.renewal_error = code
+                if code is ErrorCode.NONE:
+                    one.lock_ends_s, one.is_suspect = now_s + self.lock_duration_s, False
+                elif code in MOVED:
+                    self.forget(one)
+                elif not code.retriable:  # the lock may still hold: a group can disable renewal
+                    one.is_suspect = True
+                    if len(records) > 1:
+                        self.renewals.append(one)
+
+    def _on_outcomes(self, sent: Sent, errors: Mapping[Place, ErrorCode], now_s: float) -> None:
+        for place, records in sent.items():
+            if not errors or (code := errors.get(place)) is None:
+                for one in records:
+                    self.forget(one)
+            elif code in MOVED or records[0].lock_ends_s <= now_s or not (code.retriable or len(records) > 1):
+                self._fail(records, code)
+            else:
+                for one in records:
+                    one.is_suspect |= not code.retriable
+                self.pending += records
+
+    def on_fetch_failed(self) -> None:
+        """Handle a fetch with an unknown effect. The member keeps its locks, and the next fetch opens a new session."""
+        sent, self.in_fetch, self.epoch = self.in_fetch or {}, None, 0
+        self.pending += [one for records in sent.values() for one in records]
+
+    def on_acknowledge_failed(self, *, was_early: bool) -> None:
+        """Like `on_fetch_failed`. The session continues if the request `was_early`: it has overtaken a fetch."""
+        sent, self.in_acknowledge = self.in_acknowledge or {}, None
+        self.epoch = (self.epoch - 2) % EPOCH_MAX + 1 if was_early and self.epoch else 0
+        (self.renewals if self.is_renewing else self.pending).extend(one for some in sent.values() for one in some)
+
+    def on_lost(self, code: ErrorCode) -> None:
+        """Handle the end of the session at the leader, which has released all records."""
+        unconfirmed, self.pending, self.renewals, self.epoch = self.pending, [], [], 0
+        for one in list(self.held.values()):
+            self.forget(one)
+        self._fail(unconfirmed, code)
+
+    def _fail(self, records: list[Acquired], code: ErrorCode) -> None:
+        for one in records:
+            self.forget(one)
+        if acknowledged := [one for one in records if one.outcome is not None]:
+            self._on_failed(acknowledged, code)
 
 
-def _by_topic(rows: Mapping[Place, Any]) -> dict[uuid.UUID, list[Any]]:
-    found: dict[uuid.UUID, list[Any]] = {}
-    for (topic_id, _), row in rows.items():
-        found.setdefault(topic_id, []).append(row)
+def _select(queue: list[Acquired], now_s: float) -> tuple[Sent, list[Acquired]]:
+    """Split records into those for the next request, and the rest. Those of a partition must share their fate."""
+    if len(queue) == 1:
+        return {queue[0].place: queue}, []
+
+    def fate(one: Acquired) -> object:
+        return "lost" if one.is_ended else "expired" if one.lock_ends_s <= now_s else one if one.is_suspect else None
+
+    sent: Sent = {}
+    rest: list[Acquired] = []
+    for one in sorted(queue, key=lambda one: (not one.is_suspect, one.offset)):
+        chosen = sent.setdefault(one.place, [])
+        (chosen if not chosen or fate(chosen[0]) == fate(one) else rest).append(one)
+    for chosen in sent.values():
+        chosen.sort(key=lambda one: one.offset)
+    return sent, rest
+
+
+def _by_topic(places: Iterable[Place]) -> dict[uuid.UUID, list[int]]:
+    found: dict[uuid.UUID, list[int]] = {}
+    for topic_id, index in places:
+        found.setdefault(topic_id, []).append(index)
     return found
 
 
-def _batches(batch_class: Any, pending: Mapping[int, Acknowledgement]) -> tuple[Any, ...]:
-    """Merge consecutive offsets with the same acknowledgement type into ranges."""
-    runs: list[tuple[int, int, Acknowledgement]] = []
-    for offset, kind in sorted(pending.items()):
-        if runs and runs[-1][1] == offset - 1 and runs[-1][2] is kind:
-            runs[-1] = (runs[-1][0], offset, kind)
+def _topics(topic: Any, partition: Any, batch: Any, places: Iterable[Place], sent: Sent) -> tuple[Any, ...]:
+    """Build the `topics` of a request from its three message classes."""
+    topics = []
+    for key, indexes in _by_topic(places).items():
+        rows = [
+            partition(partition_index=index, acknowledgement_batches=_batches(batch, sent.get((key, index), ())))
+            for index in indexes
+        ]
+        topics.append(topic(topic_id=key, partitions=tuple(rows)))
+    return tuple(topics)
+
+
+def _batches(batch: Any, records: Iterable[Acquired]) -> tuple[Any, ...]:
+    """Merge consecutive offsets with the same outcome into ranges. A record without an outcome is renewed."""
+    runs: list[list[int]] = []
+    for one in records:
+        kind = Acknowledgement.RENEW if one.outcome is None else one.outcome
+        if runs and runs[-1][1] == one.offset - 1 and runs[-1][2] is kind:
+            runs[-1][1] = one.offset
         else:
-            runs.append((offset, offset, kind))
-    return tuple(batch_class(first_offset=a, last_offset=b, acknowledge_types=(int(kind),)) for a, b, kind in runs)
+            runs.append([one.offset, one.offset, kind])
+    return tuple([batch(first_offset=a, last_offset=b, acknowledge_types=(int(kind),)) for a, b, kind in runs])
