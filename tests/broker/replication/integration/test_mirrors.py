@@ -181,6 +181,7 @@ def test_gaps_far_offsets_and_the_commands_state_survive_a_kill(data_dir: Path) 
         for epoch, offset in (3, 50), (5, 90), (3, 40), (5, 95):
             copy.report(source_epochs=(SourceEpoch(epoch=epoch, start_offset=offset),), notes={"a": "1", "b": "2"})
         copy.report(source_end_offset=100, copied_offset=90, error="stopped", notes={"a": None})
+        empty.report(source_epochs=tuple(SourceEpoch(epoch=epoch) for epoch in range(40)))
         reached = copy.report(source_epochs=(SourceEpoch(epoch=BASE_EPOCH),))
         assert reached.error_code is ErrorCode.POLICY_VIOLATION
         broker.kill()
@@ -195,6 +196,7 @@ def test_gaps_far_offsets_and_the_commands_state_survive_a_kill(data_dir: Path) 
             assert 0 <= described.now_ms - stored.reported_ms < 60_000
             assert [(note.key, note.value) for note in described.notes] == [("b", "2")]
             empty.wire = copy.wire
+            assert [each.epoch for each in empty.describe().topics[0].partitions[0].source_epochs] == [*range(8, 40)]
             empty.promote()
             produced = copy.wire.produce(empty.name, b"x")
             assert (produced.base_offset, produced.log_start_offset) == (far, far)
