@@ -33,6 +33,12 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $value }} partitions have a replica out of sync. Run `ottla why cluster`."
+      - alert: OttlaMirrorStalled
+        expr: sum by (job) (ottla_mirror_stalled_partitions) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} read-only partitions are not being copied. Run `ottla why cluster`."
       - alert: OttlaUncleanElection
         expr: increase(ottla_unclean_leader_elections_total[15m]) > 0
         labels: {severity: critical}

@@ -80,6 +80,8 @@ class Copy:
         )
         topic = MirrorAppendTopic(name=self.name, topic_id=self.topic_id, partitions=(append,))
         response = self.wire.ask(ApiKey.APPEND_MIRROR_BATCHES, 0, AppendMirrorBatchesRequest(topics=(topic,)))
+        if response.error_code is not ErrorCode.NONE:
+            return MirrorAppendResult(error_code=response.error_code)
         return response.topics[0].partitions[0]  # type: ignore[no-any-return]
 
     def append(self, expected: int, end: int, *batches: bytes, **options: int) -> MirrorAppendResult:

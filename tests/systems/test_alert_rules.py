@@ -20,6 +20,7 @@ FAULTS = {
     "OttlaOfflinePartitions": ("ottla_offline_partitions", "0 3x90"),
     "OttlaUnderMinIsr": ("ottla_under_min_isr_partitions", "0 3x90"),
     "OttlaUnderReplicated": ("ottla_under_replicated_partitions", "0 3x90"),
+    "OttlaMirrorStalled": ("ottla_mirror_stalled_partitions", "0 3x90"),
     "OttlaUncleanElection": ("ottla_unclean_leader_elections_total", "0x55 1x35"),
     "OttlaIsrFlapping": ("ottla_isr_shrinks_total", "0+1x90"),
     "OttlaDiskFull": ("ottla_log_dir_full", "0 1x90"),

@@ -10,7 +10,7 @@ from ottla.cli.accept_loss import accept_loss
 from ottla.cli.clients import open_admin, run_admin
 from ottla.cli.completion import complete_topics
 from ottla.cli.options import BOOTSTRAP_DEFAULT, AsJson, Bootstrap, key_values
-from ottla.cli.output import print_cause, print_done, print_json, print_rows, run
+from ottla.cli.output import print_cause, print_done, print_json, print_notice, print_rows, run
 from ottla.cli.reassignment.commands import set_replicas
 from ottla.client import Admin, NewTopic
 
@@ -31,8 +31,11 @@ def list_topics(
 
     Example: ottla topics list --internal
     """
+    from ottla.console.formatting import lag_text
 
     async def main(admin: Admin) -> list[dict[str, Any]]:
+        topics = await admin.topics.list_topics(internal=internal)
+        mirrors = {name: each for name, each in (await admin.topics.mirrors()).items() if each.is_read_only}
         return [
             {
                 "name": t.name,
@@ -40,11 +43,13 @@ def list_topics(
                 "replication_factor": max((len(p.replicas) for p in t.partitions.values()), default=0),
                 "topic_id": str(t.topic_id),
             }
-            for t in await admin.topics.list_topics(internal=internal)
+            | ({"read_only": lag_text(mirrors[t.name])} if t.name in mirrors else {})
+            for t in topics
         ]
 
     rows = run_admin(bootstrap_server, main)
-    print_rows(rows, ["name", "partitions", "replication_factor"], as_json=as_json, empty="There are no topics.")
+    columns = ["name", "partitions", "replication_factor", *["read_only"] * any("read_only" in row for row in rows)]
+    print_rows(rows, columns, as_json=as_json, empty="There are no topics.")
 
 
 @app.command()
@@ -97,7 +102,7 @@ def create(
 
 @app.command()
 def describe(name: Name, bootstrap_server: Bootstrap = BOOTSTRAP_DEFAULT, as_json: AsJson = False) -> None:
-    """Show a topic's partitions: leader, replicas, in-sync and offline replicas, offsets.
+    """Show a topic's partitions: leader, replicas, in-sync and offline replicas, offsets, a read-only copy's lag.
 
     The exit status is 1 if a partition has no leader, or the cluster has no controller.
 
@@ -105,6 +110,7 @@ def describe(name: Name, bootstrap_server: Bootstrap = BOOTSTRAP_DEFAULT, as_jso
     """
     from ottla.client import EARLIEST, LATEST, TopicPartition
     from ottla.console.availability import check_availability
+    from ottla.console.formatting import lag_text
 
     async def main(admin: Admin) -> tuple[bool, list[dict[str, Any]]]:
         state = await check_availability(admin, topics=[name])
@@ -120,6 +126,11 @@ def describe(name: Name, bootstrap_server: Bootstrap = BOOTSTRAP_DEFAULT, as_jso
         errors = {at.partition: error.code.name for at, error in (no_starts | no_ends).items()}
         errors |= {index: f"offline: leader {leader} is unreachable" for index, leader in lost.items()}
         errors |= {index: "offline: no leader" for index, p in topic.partitions.items() if p.leader_id < 0}
+        mirror = (await admin.topics.mirrors([name])).get(name)
+        copies = mirror.partitions if mirror and mirror.is_read_only else {}
+        if mirror and copies:
+            print_notice(f"{name} is a read-only copy from the cluster {mirror.source_cluster_id}: {lag_text(mirror)}")
+        errors = {index: f"copy stopped: {each.error}" for index, each in copies.items() if each.error} | errors
         return len(led) == len(topic.partitions) and not state.no_controller, [
             {
                 "partition": index,
@@ -132,6 +143,7 @@ def describe(name: Name, bootstrap_server: Bootstrap = BOOTSTRAP_DEFAULT, as_jso
                 "high_watermark": found.offset if (found := ends.get(TopicPartition(name, index))) else None,
                 "error": errors.get(index),
             }
+            | ({"lag": copies[index].lag, "report_age_ms": copies[index].report_age_ms} if index in copies else {})
             for index, p in topic.partitions.items()
         ]
 
@@ -139,6 +151,8 @@ def describe(name: Name, bootstrap_server: Bootstrap = BOOTSTRAP_DEFAULT, as_jso
     is_available, rows = run_admin(bootstrap_server, main, topics=[name])
     if any(row["offline_replicas"] for row in rows):
         columns.insert(columns.index("isr") + 1, "offline_replicas")
+    if all("lag" in row for row in rows):
+        columns += ["lag", "report_age_ms"]
     if any(row["error"] is not None for row in rows):
         columns.append("error")
     print_rows(rows, columns, as_json=as_json, empty="The topic has no partitions.")

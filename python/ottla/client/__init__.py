@@ -15,12 +15,12 @@ __all__ = [
     "Compression", "ConfigEntry", "ConfigSource", "ConfigsClient", "ConnectionLost", "Consumer", "ConsumerRecord",
     "CreatedTopic", "DecodeError", "DelegationToken", "Deliveries", "Delivery", "EARLIEST", "Feature", "ForkedClient",
     "GroupDescription", "GroupListing", "GroupMember", "GroupsClient", "Headers", "InvalidServers", "LATEST",
-    "ListedOffset", "LogDirDescription", "MAX_TIMESTAMP", "NewTopic", "OffsetAndMetadata", "OffsetsClient",
-    "PartitionLag", "PartitionView", "Producer", "ProducerRecord", "ProducerState", "QuorumDescription",
-    "QuorumReplica", "Reassignment", "RecordMetadata", "RecordSlice", "ReplicaLogDir", "ReplicasClient",
-    "RequestStatistics", "ResourceType", "Retry", "SecuritySettings", "ShareConsumer", "TokensClient", "TopicPartition",
-    "TopicView", "TopicsClient", "Transaction", "TransactionDescription", "TransactionListing", "TransactionsClient",
-    "JobCounts", "QueueDescription", "QueuesClient", "Redriven",
+    "ListedOffset", "LogDirDescription", "MAX_TIMESTAMP", "Mirror", "MirrorPartition", "NewTopic", "OffsetAndMetadata",
+    "OffsetsClient", "PartitionLag", "PartitionView", "Producer", "ProducerRecord", "ProducerState",
+    "QuorumDescription", "QuorumReplica", "Reassignment", "RecordMetadata", "RecordSlice", "ReplicaLogDir",
+    "ReplicasClient", "RequestStatistics", "ResourceType", "Retry", "SecuritySettings", "ShareConsumer", "TokensClient",
+    "TopicPartition", "TopicView", "TopicsClient", "Transaction", "TransactionDescription", "TransactionListing",
+    "TransactionsClient", "JobCounts", "QueueDescription", "QueuesClient", "Redriven",
 ]  # fmt: skip
 
 if TYPE_CHECKING:
@@ -33,6 +33,7 @@ if TYPE_CHECKING:
     from ottla.client._admin.configs import AlterOperation, ConfigEntry, ConfigsClient, ConfigSource, ResourceType
     from ottla.client._admin.group_descriptions import GroupDescription, GroupMember
     from ottla.client._admin.groups import GroupListing, GroupsClient, PartitionLag
+    from ottla.client._admin.mirrors import Mirror, MirrorPartition
     from ottla.client._admin.offsets import EARLIEST, LATEST, MAX_TIMESTAMP, ListedOffset, OffsetsClient
     from ottla.client._admin.queue_descriptions import JobCounts, QueueDescription
     from ottla.client._admin.queues import QueuesClient
@@ -72,6 +73,7 @@ else:
             "ottla.client._admin.configs": "AlterOperation ConfigEntry ConfigsClient ConfigSource ResourceType",
             "ottla.client._admin.group_descriptions": "GroupDescription GroupMember",
             "ottla.client._admin.groups": "GroupListing GroupsClient PartitionLag",
+            "ottla.client._admin.mirrors": "Mirror MirrorPartition",
             "ottla.client._admin.offsets": "EARLIEST LATEST MAX_TIMESTAMP ListedOffset OffsetsClient",
             "ottla.client._admin.queue_descriptions": "JobCounts QueueDescription",
             "ottla.client._admin.queues": "QueuesClient",

@@ -395,6 +395,7 @@ class Topics(_Blocking[TopicsClient]):
     create = _blocking(TopicsClient.create)
     delete = _blocking(TopicsClient.delete)
     set_partition_count = _blocking(TopicsClient.set_partition_count)
+    mirrors = _blocking(TopicsClient.mirrors)
     delete_records = _blocking(TopicsClient.delete_records)
 
 

@@ -17,6 +17,7 @@ from ottla.client._admin.cluster import Feature, QuorumDescription
 from ottla.client._admin.configs import AlterOperation, ConfigEntry, ResourceType
 from ottla.client._admin.group_descriptions import GroupDescription
 from ottla.client._admin.groups import GroupListing, PartitionLag
+from ottla.client._admin.mirrors import Mirror
 from ottla.client._admin.offsets import ListedOffset
 from ottla.client._admin.queue_descriptions import JobCounts, QueueDescription
 from ottla.client._admin.queues import BACKOFF_MS, MAX_BACKOFF_MS
@@ -784,6 +785,17 @@ class Topics:
 
         Raises:
             KafkaError: `INVALID_PARTITIONS` unless `count` exceeds the current count.
+        """
+    def mirrors(self, names: Collection[str] | None = None) -> dict[str, Mirror]:
+        """Return the topics that `ottla migrate` has copied into this cluster, with their lag, by name.
+
+        Other topics, and those that the caller may not describe, are omitted. Apache Kafka has none.
+
+        Args:
+            names: The topics to describe, or None for all.
+
+        Raises:
+            KafkaError: The broker rejected the request.
         """
     def delete_records(self, offsets: Mapping[TopicPartition, int]) -> dict[TopicPartition, int]:
         """Delete all records before an offset in each partition (DeleteRecords, KIP-107).

@@ -4,7 +4,10 @@ from __future__ import annotations
 
 import re
 from collections.abc import Sequence
-from typing import Final
+from typing import TYPE_CHECKING, Final
+
+if TYPE_CHECKING:
+    from ottla.client import Mirror
 
 UNKNOWN: Final = "–"
 
@@ -39,6 +42,14 @@ def duration(milliseconds: float | None) -> str:
         if seconds < limit:
             return f"{seconds / length:.0f} {unit}"
     return f"{seconds / 86_400:.0f} days"
+
+
+def lag_text(mirror: Mirror) -> str:
+    """Describe a copy's lag with its age, as in `120 offsets behind, reported 3 s ago`."""
+    if mirror.report_age_ms is None:
+        return "lag unknown, not reported yet"
+    lag = "lag unknown" if mirror.lag is None else f"{counted(mirror.lag, 'offset')} behind"
+    return f"{lag}, reported {duration(mirror.report_age_ms)} ago"
 
 
 def some(things: Sequence[object], shown: int = 3) -> str:

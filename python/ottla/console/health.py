@@ -16,6 +16,7 @@ from ottla.client import GroupDescription
 from ottla.console.availability import NO_CONTROLLER, REMEDY
 from ottla.console.bucket_health import of_bucket
 from ottla.console.formatting import counted, duration, number, size, some
+from ottla.console.mirror_health import of_mirrors
 from ottla.console.snapshot import SEVERITIES, ClusterSnapshot, Finding, GroupState, OpenTransaction, Severity
 from ottla.errors import ErrorCode
 
@@ -55,6 +56,7 @@ def of_cluster(snapshot: ClusterSnapshot, now_ms: int) -> list[Finding]:
     found = [
         *of_brokers(snapshot, now_ms),
         *of_bucket(snapshot),
+        *of_mirrors(snapshot),
         *of_partitions(snapshot, snapshot.degraded, now_ms),
         *(of_transaction(snapshot, transaction, now_ms) for transaction in snapshot.transactions.values()),
         *(finding for group in snapshot.groups.values() for finding in group.findings if finding.group is not None),
@@ -68,6 +70,7 @@ def of_topic(snapshot: ClusterSnapshot, name: str, now_ms: int, *, index: int | 
     """Return the findings for the replicas and open transactions of a topic, or of one of its partitions."""
     degraded = {name: [i for i in snapshot.degraded.get(name, ()) if index in (None, i)]}
     found = [*of_controller(snapshot), *of_partitions(snapshot, degraded, now_ms), *of_bucket(snapshot, name, index)]
+    found += of_mirrors(snapshot, name, index)
     for partition, transaction in snapshot.transactions.items():
         if partition.topic == name and index in (None, partition.partition):
             found.append(of_transaction(snapshot, transaction, now_ms))

@@ -14,6 +14,7 @@ from ottla._protocol.messages.describe_log_dirs import BucketUse, DescribeLogDir
 from ottla.client import (
     Broker,
     GroupDescription,
+    Mirror,
     PartitionLag,
     ProducerState,
     QuorumDescription,
@@ -54,6 +55,8 @@ class TopicState:
     """The total size of all replicas, in bytes."""
     remote_size: int | None = None
     """The size in the bucket, in bytes. None if the topic is neither tiered nor diskless."""
+    mirror: Mirror | None = None
+    """Set while the topic is a read-only copy of another cluster's."""
     written_ms: int | None = None
     """The time of the last write: 0 if the topic is empty, None if not yet known."""
     rate: Series = field(default_factory=Series)

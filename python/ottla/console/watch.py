@@ -117,6 +117,7 @@ class Watcher:
         deadline_s = anyio.current_time() + NO_CONTROLLER_S if snapshot.no_controller else math.inf
         for name, step in (
             ("offsets", self._poll_offsets),
+            ("read-only topics", self._poll_mirrors),
             ("reassignments", self._poll_reassignments),
             ("log directories", self._poll_log_dirs),
             ("transactions", self._poll_transactions),
@@ -341,6 +342,11 @@ class Watcher:
         group.waits_ms, group.timestamps_ms = waits_ms, timestamps_ms
         if group.lag_ms is not None:
             group.wait_history.add(group.seen_ms, group.lag_ms / 1000)
+
+    async def _poll_mirrors(self) -> None:
+        mirrors = await self._admin.topics.mirrors(self._topics)
+        for name, topic in self.snapshot.topics.items():
+            topic.mirror = mirrors[name] if name in mirrors and mirrors[name].is_read_only else None
 
     async def _poll_reassignments(self) -> None:
         if self.snapshot.no_controller:

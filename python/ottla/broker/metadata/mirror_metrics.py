@@ -14,7 +14,7 @@ def mirror_families(image: MetadataImage, node_id: int, wall_ms: int) -> list[Fa
     """Return the families that have samples. A lag without a recent report has none, so it cannot be taken for 0."""
     lag = Family("ottla_mirror_lag_offsets", "gauge", "Offsets of the source that a read-only partition lacks.")
     age = Family("ottla_mirror_report_age_seconds", "gauge", "Time since `ottla migrate` last heard from the source.")
-    stalled = Family("ottla_mirror_stalled", "gauge", "1 if a read-only partition has an error or no recent report.")
+    stalled = 0
     for topic in image.topics.values():
         if not is_read_only(image.config(ResourceType.TOPIC, topic.name)):
             continue
@@ -25,5 +25,7 @@ def mirror_families(image: MetadataImage, node_id: int, wall_ms: int) -> list[Fa
                 lag.add(offsets, labels)
             if reported_ms >= 0:
                 age.add(max(wall_ms - reported_ms, 0) / 1000, labels)
-            stalled.add(int(offsets is None or bool(error)), labels)
-    return [family for family in (lag, age, stalled) if family.samples]
+            stalled += offsets is None or bool(error)
+    about = "Read-only partitions led here whose copy has an error, or no recent report."
+    total = Family("ottla_mirror_stalled_partitions", "gauge", about).add(stalled)
+    return [family for family in (lag, age, total) if family.samples]

@@ -28,6 +28,7 @@ from ottla._protocol.messages.delete_records import (
 )
 from ottla._protocol.messages.delete_topics import DeleteTopicsRequest, DeleteTopicsResponse, DeleteTopicState
 from ottla._protocol.versions import ApiKey
+from ottla.client._admin.mirrors import Mirror, describe_mirrors
 from ottla.client._names import topic_names
 from ottla.client._network.core.cluster import TopicView
 from ottla.client._network.network import Network
@@ -178,6 +179,19 @@ class TopicsClient:
         request = CreatePartitionsRequest(topics=(topic,), timeout_ms=timeout_ms, validate_only=validate_only)
         response: CreatePartitionsResponse = await self._network.send_any(ApiKey.CREATE_PARTITIONS, request)
         check_each({result.name: result for result in response.results}, "topic")
+
+    async def mirrors(self, names: Collection[str] | None = None) -> dict[str, Mirror]:
+        """Return the topics that `ottla migrate` has copied into this cluster, with their lag, by name.
+
+        Other topics, and those that the caller may not describe, are omitted. Apache Kafka has none.
+
+        Args:
+            names: The topics to describe, or None for all.
+
+        Raises:
+            KafkaError: The broker rejected the request.
+        """
+        return await describe_mirrors(self._network, names)
 
     async def delete_records(self, offsets: Mapping[TopicPartition, int]) -> dict[TopicPartition, int]:
         """Delete all records before an offset in each partition (DeleteRecords, KIP-107).
