@@ -20,7 +20,7 @@ from ottla._protocol.messages.offset_for_leader_epoch import (
 )
 from ottla._protocol.versions import ApiKey
 from ottla.client._consumer.core.fetch_session import FetchPosition, FetchSession
-from ottla.client._consumer.core.subscription import OffsetReset, Subscription
+from ottla.client._consumer.core.subscription import EARLY_PAUSE_DRAINS, OffsetReset, Subscription
 from ottla.client._consumer.fetcher import EARLY_BYTES_MAX, Fetcher, FetchOptions
 from ottla.client._network.core.cluster import Broker, ClusterView, PartitionView, TopicView
 from ottla.errors import ErrorCode, KafkaError
@@ -205,8 +205,8 @@ async def test_records_that_a_new_leader_lost_are_not_skipped_silently() -> None
 class Tail:
     """A fetcher at the end of a log. The test responds to each fetch by hand."""
 
-    def __init__(self, *, is_polling: bool = True) -> None:
-        self.subscription, self.brokers = reading(5), Brokers(lambda *_: None)
+    def __init__(self) -> None:
+        self.subscription, self.brokers = reading(3), Brokers(lambda *_: None)
         self.offsets: list[int] = []
         self.brokers.submit = self._submit  # type: ignore[method-assign, assignment]
         self.fetcher = Fetcher(
@@ -216,9 +216,12 @@ class Tail:
             FetchOptions(**LIMITS, reset=OffsetReset.NONE),
             on_event=lambda _: self.fetcher.start(include_buffered=False),
             on_stale_metadata=list,
-            is_polling=lambda: is_polling,
         )
         self.fetcher.start()
+        for offset in (3, 4):
+            self.respond()
+            assert self.poll() == ([offset], True)
+        del self.offsets[:2]
 
     def _submit(self, _: object, __: int, ___: ApiKey, request: FetchRequest, then: Any, **____: object) -> None:
         self.offsets.append(named(request)[0][1])
@@ -244,11 +247,10 @@ def test_a_small_response_at_the_end_of_the_log_is_followed_by_an_early_fetch() 
         tail.respond()
         assert tail.offsets[-1] == offset + 1
         assert tail.poll() == ([offset], False)
-    for other, value, lag in ((tail, bytes(EARLY_BYTES_MAX), 0), (tail, b"v", 1), (Tail(is_polling=False), b"v", 0)):
-        offset = other.offsets[-1]
-        other.respond(value, lag=lag)
-        assert other.offsets[-1] == offset
-        assert other.poll() == ([offset], True)
+    for offset, value, lag in ((7, bytes(EARLY_BYTES_MAX), 0), (8, b"v", 1)):
+        tail.respond(value, lag=lag)
+        assert tail.offsets[-1] == offset
+        assert tail.poll() == ([offset], True)
 
 
 def test_the_response_to_an_early_fetch_does_not_replace_buffered_records() -> None:
@@ -256,8 +258,9 @@ def test_the_response_to_an_early_fetch_does_not_replace_buffered_records() -> N
     tail.respond()
     tail.respond()
     assert (tail.offsets, tail.poll()) == ([5, 6, 6], ([5], True))
-    tail.respond()
-    assert tail.poll() == ([6], False)
+    for offset in range(6, 30):
+        tail.respond()
+        assert tail.poll() == ([offset], offset < 5 + EARLY_PAUSE_DRAINS)
 
 
 def test_an_early_fetch_ends_with_a_seek_or_new_metadata() -> None:
@@ -266,10 +269,13 @@ def test_an_early_fetch_ends_with_a_seek_or_new_metadata() -> None:
     tail.subscription.seek(P, 2)
     tail.respond()
     assert (tail.poll()[0], tail.offsets) == ([], [5, 6, 2])
+    tail.respond()
+    assert tail.poll() == ([2], True)
+    tail = Tail()
     tail.brokers.view.topics = dict(tail.brokers.view.topics)
     tail.respond()
-    assert tail.offsets == [5, 6, 2]  # a new leader must first confirm the buffered record
-    assert tail.poll() == ([2], True)
+    assert tail.offsets == [5]  # a new leader must first confirm the buffered record
+    assert tail.poll() == ([5], True)
 
 
 async def test_fetching_does_not_visit_quiet_partitions(monkeypatch: pytest.MonkeyPatch) -> None:

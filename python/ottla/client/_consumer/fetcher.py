@@ -5,8 +5,8 @@ Before reading from a new leader, the position is validated, because an unclean 
 
 Each partition is routed to a broker when its state or the metadata changes. A fetch visits no other partition.
 
-A waiting `poll` empties a small buffer at once. At the end of the log, the next fetch is therefore sent *early*, before
-`poll` wakes, which saves `poll` from waking this thread. If the buffer is not empty by its response, that is discarded.
+A consumer that keeps up with the end of a log empties a small buffer at once. Its next fetch is therefore sent *early*,
+so that `poll` need not wake this thread. If the buffer is not empty when the response arrives, that is discarded.
 """
 
 from __future__ import annotations
@@ -83,11 +83,10 @@ class Fetcher:
         *,
         on_event: Callable[[Exception | None], None],
         on_stale_metadata: Callable[[], None],
-        is_polling: Callable[[], bool] = bool,
     ) -> None:
         self._network, self._tasks = network, tasks
         self._subscription, self._options = subscription, options
-        self._on_event, self._on_stale_metadata, self._is_polling = on_event, on_stale_metadata, is_polling
+        self._on_event, self._on_stale_metadata = on_event, on_stale_metadata
         self._fetching: set[int] = set()
         self._sources: defaultdict[int, _Source] = defaultdict(_Source)
         self._routes: dict[TopicPartition, _Source] = {}
@@ -287,7 +286,7 @@ class Fetcher:
                     continue
                 state = subscription.partitions[at] if subscription.awaits(at, asked.offset) else None
                 if state is None or (state.deleted_topic_id is not None and asked.topic_id == state.deleted_topic_id):
-                    subscription.touch(at)
+                    subscription.on_discarded(at)
                     continue
                 has_records |= bool(data.records)
                 if data.error_code is not ErrorCode.NONE:
@@ -322,7 +321,7 @@ class Fetcher:
             fetch_offset=asked.offset,
             high_watermark=data.high_watermark,
             end_offset=end_offset,
-            may_fetch_early=len(raw) <= EARLY_BYTES_MAX and source.wanted.get(at) == asked and self._is_polling(),
+            may_fetch_early=len(raw) <= EARLY_BYTES_MAX and source.wanted.get(at) == asked,
         )
         if is_early:
             del source.wanted[at]

@@ -74,7 +74,6 @@ class Reader:
             options.fetch,
             on_event=self._on_fetched,
             on_stale_metadata=self._on_stale_metadata,
-            is_polling=self.wakeup.has_waiters,
         )
         self.wants_poll: bool = False
         """Makes an iteration poll before its next record."""

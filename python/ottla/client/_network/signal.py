@@ -164,9 +164,6 @@ class Signal:
         if event is not None:
             event.set()
 
-    def has_waiters(self) -> bool:
-        return self._event is not None and bool(self._event._wakers)
-
     def next(self) -> Event:
         """The event that the next `notify` sets."""
         if self._event is None:

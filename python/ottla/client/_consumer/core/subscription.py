@@ -21,6 +21,13 @@ from ottla.errors import ErrorCode, KafkaError
 
 TAKE_BYTES_MAX = 8 << 20
 """After decompressing this much, `take` does not continue with further partitions."""
+EARLY_AFTER_DRAINS = 2
+"""A partition is fetched early once this many responses have reached its end and were taken since the last seek.
+
+A long poll delays a seek, so a consumer that reads a few records and seeks should not start one.
+"""
+EARLY_PAUSE_DRAINS = 16
+"""The same number after the response to an early fetch was discarded, because the application was busy."""
 
 
 class OffsetReset(Enum):
@@ -61,6 +68,7 @@ class PartitionState:
     """Whether the last `take` skipped this partition's buffered records because `capacity` allowed none."""
     is_fetched_early: bool = False
     """Whether the fetcher asks for the records after those in the buffer already. Routing the partition ends that."""
+    drains_until_early: int = EARLY_AFTER_DRAINS
     rank: int = 0
     """`take` serves lower ranks first. A partition whose buffer is drained moves to the end."""
 
@@ -199,6 +207,7 @@ class Subscription:
         state.leader_epoch, state.validated_epoch, state.taken_offset = leader_epoch, -1, -1
         state.position = state.fetch_offset = state.safe_offset = offset
         state.reset = state.buffered = state.in_doubt = None
+        state.drains_until_early = EARLY_AFTER_DRAINS
         self.mark_uncommitted([partition])
         self.touch(partition)
         self._drop_unread({partition})
@@ -318,9 +327,8 @@ class Subscription:
         state.fetch_offset = records.next_offset
         if not records.is_empty or records.error is not None:
             state.buffered = records
-            state.is_fetched_early = (
-                may_fetch_early and records.error is None and state.fetch_offset >= state.end_offset
-            )
+            is_at_end = records.error is None and state.fetch_offset >= state.end_offset
+            state.is_fetched_early = may_fetch_early and is_at_end and state.drains_until_early <= 0
             if state.is_fetched_early:
                 self.buffered[partition] = state
                 return True
@@ -329,6 +337,12 @@ class Subscription:
             state.leader_epoch = records.leader_epoch
         self.touch(partition)
         return False
+
+    def on_discarded(self, partition: TopicPartition) -> None:
+        """Note that a partition's response was not wanted any more, or not yet."""
+        if (state := self.buffered.get(partition)) is not None:
+            state.drains_until_early = EARLY_PAUSE_DRAINS
+        self.touch(partition)
 
     def on_validated(self, partition: TopicPartition, leader_epoch: int, end_offset: int, reset: OffsetReset) -> None:
         """Apply the offset at which the leader's log diverges from the one that was read; -1 if unknown.
@@ -415,6 +429,7 @@ class Subscription:
                 if not state.is_fetched_early:
                     self.is_changed = True
                     self.touch(partition)
+                    state.drains_until_early -= state.fetch_offset >= state.end_offset
             if left <= 0 or (left_bytes <= 0 and out):
                 break
         return out
