@@ -6,13 +6,14 @@ Tracing is active only if the application has imported and configured OpenTeleme
 from __future__ import annotations
 
 import sys
-from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, nullcontext
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
     from ottla._native import ConsumerRecord
     from ottla.client._records import Headers
+
+_UNTRACED = nullcontext()
 
 
 def _tracer() -> Any:
@@ -46,12 +47,10 @@ def traced(topic: str, headers: Headers) -> Headers:
     return [*pairs, *((name, text.encode()) for name, text in carrier.items())]
 
 
-@contextmanager
-def handling(record: ConsumerRecord) -> Iterator[None]:
+def handling(record: ConsumerRecord) -> AbstractContextManager[object]:
     """Wrap the processing of a record in a span of the trace that it carries."""
     if "opentelemetry.trace" not in sys.modules or (tracer := _tracer()) is None:
-        yield
-        return
+        return _UNTRACED
     from opentelemetry import propagate, trace
 
     carrier = {name: value.decode(errors="replace") for name, value in record.headers if value is not None}
@@ -59,10 +58,10 @@ def handling(record: ConsumerRecord) -> Iterator[None]:
         "messaging.destination.partition.id": str(record.partition),
         "messaging.kafka.offset": str(record.offset),
     }
-    with tracer.start_as_current_span(
+    span: AbstractContextManager[object] = tracer.start_as_current_span(
         f"process {record.topic}",
         context=propagate.extract(carrier),
         kind=trace.SpanKind.CONSUMER,
         attributes=attributes,
-    ):
-        yield
+    )
+    return span

@@ -80,6 +80,8 @@ class ClientThread:
         bytes(16 * 1024 * 1024)
         self._thread_id: int | None = None
         self._get_ident = threading.get_ident
+        self._visitor_id: int | None = None
+        """The thread that is inside `call_now`."""
 
     def _start(self) -> None:
         threading.Thread(target=Context().run, args=(self._run,), name="ottla-client", daemon=True).start()
@@ -101,6 +103,24 @@ class ClientThread:
         """From any thread. The callback sees none of the caller's context variables, which may name another loop."""
         soon = self.loop.call_soon if self.is_current else self.loop.call_soon_threadsafe
         soon(callback, context=Context())
+
+    def call_now(self, callback: Callable[[], object]) -> None:
+        """Like `call_soon`, but run the callback at once in the caller's thread, which saves waking this one.
+
+        The caller holds the lock, and the callback must not use `asyncio.get_running_loop`. The main thread only
+        schedules it, because a signal handler could interrupt it there.
+        """
+        caller_id, loop = self._get_ident(), cast(Any, self.loop)
+        if caller_id in (self._thread_id, threading.main_thread().ident) or self._visitor_id is not None:
+            self.call_soon(callback)
+            return
+        self._visitor_id, work = caller_id, len(loop._ready) + len(loop._scheduled)
+        try:
+            Context().run(callback)
+        finally:
+            self._visitor_id = None
+            if len(loop._ready) + len(loop._scheduled) != work:  # the sleeping loop does not know of the new work
+                self.call_soon(tuple)
 
     def spawn(self, function: Callable[[], Coroutine[Any, Any, None]]) -> None:
         """Start a task from any thread. It must not raise."""
@@ -303,7 +323,9 @@ class Tasks:
 
     def start_soon(self, function: Callable[..., Coroutine[Any, Any, object]], *args: object) -> None:
         """Run `function(*args)` in a new task, unless this set is closed. Call it on the client thread."""
-        if not self._is_closed:
+        if _current and _current[0]._visitor_id == threading.get_ident():
+            _current[0].call_soon(functools.partial(self.start_soon, function, *args))
+        elif not self._is_closed:
             task = asyncio.get_running_loop().create_task(function(*args), context=Context())
             self._running.add(task)
             task.add_done_callback(self._on_done)

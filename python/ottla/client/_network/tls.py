@@ -101,12 +101,14 @@ class TlsLayer(asyncio.BufferedProtocol):
 
     def _decrypt(self) -> bool:
         """Fill the inner protocol's buffer, and return whether it is full. Raises `ssl.SSLError`."""
-        tls, space, size = self._tls, cast(Any, self._inner.get_buffer(-1)), 0
+        tls: Any
+        space: Any
+        tls, space, size = self._tls, self._inner.get_buffer(-1), 0
         try:
             while self._incoming.pending or tls.pending():
                 if size == len(space):
                     return True
-                if not (more := cast(int, tls.read(len(space) - size, space[size:]))):
+                if not (more := tls.read(len(space) - size, space[size:])):
                     raise ssl.SSLZeroReturnError
                 size += more
             return False
