@@ -40,6 +40,8 @@ class Writer(msgspec.Struct, frozen=True, kw_only=True):
     id: str
     """Random, and new for each process."""
     url: str
+    cluster_id: str | None = None
+    """A migration copies the announcement of the source's writer, which must not get the target's requests."""
 
 
 class NotWriterError(Exception):
@@ -81,27 +83,44 @@ class SchemasTopic:
     async def run(self) -> None:
         """Create the topic if it is missing, then consume it until cancelled. Raise `KafkaError` on failure."""
         await self._make_topic()
-        consumer = Consumer(
-            self._servers, client_id="ottla-registry", auto_offset_reset="earliest", isolation_level="read_committed"
-        )
-        async with consumer as self._consumer, trio.open_nursery() as self._nursery:
-            await consumer.assign([self._partition])
-            end = (await consumer.end_offsets())[self._partition]
-            topic_id = consumer.network.view.topic_id(self._topic)
+        async with trio.open_nursery() as self._nursery:
             while True:
-                records = await consumer.poll(timeout_ms=POLL_TIMEOUT_MS if self.ready.is_set() else 10)
-                if topic_id is not None and consumer.network.view.topic_id(self._topic) not in (None, topic_id):
-                    await self._serve_from_memory("deleted and created again")
-                position = records[0].offset if records else consumer.position(self._partition)
-                if position is not None and position < self._next_offset:
-                    await self._serve_from_memory("truncated or restored")
-                for record in records:
-                    self._replay(record.key, record.value)
-                    self._next_offset = record.offset + 1
-                self._applied.set()
-                self._applied = trio.Event()
-                if (consumer.position(self._partition) or 0) >= end:
-                    self.ready.set()
+                async with Consumer(
+                    self._servers,
+                    client_id="ottla-registry",
+                    auto_offset_reset="earliest",
+                    isolation_level="read_committed",
+                    allow_auto_create_topics=False,
+                ) as self._consumer:
+                    event = await self._consume()
+                    if self.subjects != Subjects():
+                        await self._serve_from_memory(event)
+                # Nothing is lost. `ottla migrate` replaces an unused topic with the copy of another cluster's.
+                log.info("the unused topic %s was %s, and is read again", self._topic, event)
+                self.writer, self._producer, self._next_offset = None, None, 0
+                self._release.set()
+
+    async def _consume(self) -> str:
+        """Replay the topic until another one has replaced it, and return what has happened."""
+        consumer = self._consumer
+        await consumer.assign([self._partition])
+        end = (await consumer.end_offsets())[self._partition]
+        topic_id = consumer.network.view.topic_id(self._topic)
+        self.own = msgspec.structs.replace(self.own, cluster_id=consumer.network.view.cluster_id)
+        while True:
+            records = await consumer.poll(timeout_ms=POLL_TIMEOUT_MS if self.ready.is_set() else 10)
+            if topic_id is not None and consumer.network.view.topic_id(self._topic) not in (None, topic_id):
+                return "deleted and created again"
+            position = records[0].offset if records else consumer.position(self._partition)
+            if position is not None and position < self._next_offset:
+                return "truncated or restored"
+            for record in records:
+                self._replay(record.key, record.value)
+                self._next_offset = record.offset + 1
+            self._applied.set()
+            self._applied = trio.Event()
+            if (consumer.position(self._partition) or 0) >= end:
+                self.ready.set()
 
     async def _serve_from_memory(self, event: str) -> None:
         """Stop replaying a topic that has replaced the original one: its ids may stand for other schemas."""
@@ -123,7 +142,8 @@ class SchemasTopic:
         if key == WRITER_KEY:
             self.writer = None
             with contextlib.suppress(msgspec.DecodeError):
-                self.writer = msgspec.json.decode(value or b"", type=Writer)
+                writer = msgspec.json.decode(value or b"", type=Writer)
+                self.writer = writer if writer.cluster_id in (None, self.own.cluster_id) else None
         self.subjects.replay(key, value)
         while self.subjects.warnings:
             log.warning(self.subjects.warnings.pop(0))
