@@ -4,12 +4,16 @@ from __future__ import annotations
 
 import json
 import subprocess
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager, suppress
+from operator import attrgetter
+from pathlib import Path
 from typing import Any
 
 from ottla.client import NewTopic, OffsetAndMetadata, TopicPartition
 from ottla.client._admin.offsets import LATEST
 from ottla.client.sync import Admin, Consumer, Producer
+from ottla.testing.inspector import Inspector
 from tests.kit.operating import OTTLA
 from tests.kit.waiting import wait_until
 
@@ -60,8 +64,36 @@ def unread(servers: str, group: str | None = None, topic: str = "orders") -> lis
     return sorted(((r.partition, r.key, r.value, r.headers, r.timestamp_ms) for r in records), key=lambda r: r[0])
 
 
+def stored(servers: str, topic: str) -> list[Any]:
+    """The committed records of a topic, with their offsets."""
+    inspector = Inspector(servers)
+    with ExitStack() as stack:
+        stack.callback(inspector.close_clients)
+        records = inspector.records(topic, read_committed=True)
+    fields = attrgetter("partition", "offset", "key", "value", "headers", "timestamp_ms")
+    return sorted(map(fields, records), key=lambda row: row[:2])
+
+
 def migrate(old: str, new: str, *options: str) -> Any:
     """Run `ottla migrate`. Return its JSON output, or its standard error if it fails."""
     command = [*OTTLA, "migrate", "--from", old, "--to", new, "--json", *options]
     done = subprocess.run(command, capture_output=True, text=True, timeout=180, check=False)
     return done.stderr if done.returncode else json.loads(done.stdout)
+
+
+@contextmanager
+def following(old: str, new: str, log: Path, *options: str) -> Iterator[subprocess.Popen[bytes]]:
+    """Run `ottla migrate --follow`, and kill it at the end."""
+    command = [*OTTLA, "migrate", "--from", old, "--to", new, "--follow", *options]
+    with log.open("ab") as output, subprocess.Popen(command, stdout=output, stderr=output) as process:
+        try:
+            yield process
+        finally:
+            process.kill()
+
+
+def log_end(admin: Admin, at: TopicPartition) -> int:
+    """Return a partition's high watermark, or -1 if it does not exist."""
+    if not any(view.name == at.topic and at.partition in view.partitions for view in admin.topics.list_topics()):
+        return -1
+    return admin.offsets.list_offsets({at: LATEST})[at].offset

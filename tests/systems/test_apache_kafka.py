@@ -1,4 +1,4 @@
-"""Leaving Apache Kafka: its topics and groups by `ottla migrate` and by mirror connectors, and its Connect workers."""
+"""Leaving Apache Kafka: its topics and groups by mirror connectors, its Connect workers, and the way back."""
 
 from __future__ import annotations
 
@@ -9,13 +9,13 @@ from pathlib import Path
 import pytest
 
 from bench.servers import ApacheKafka
-from ottla.client import TopicPartition, serializers
+from ottla.client import ResourceType, TopicPartition, serializers
 from ottla.client.sync import Admin, Consumer, Producer
 from ottla.testing.broker import BrokerProcess
 from tests.compat import test_kafka_connect as java
-from tests.kit.connect_worker import ConnectWorker, lines_of, running
+from tests.kit.connect_worker import ConnectWorker, alone, lines_of, running
 from tests.kit.console import serving
-from tests.kit.migration import fill, migrate, unread, write
+from tests.kit.migration import fill, unread, write
 from tests.kit.operating import OTTLA
 from tests.systems.pipes import Pipe
 from tests.systems.servers import JAVA, classpath, free_port, install, wait_until
@@ -32,24 +32,18 @@ def kafka(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[ApacheKaf
         yield server
 
 
-def test_migrate_through_kills(kafka: ApacheKafka, tmp_path: Path) -> None:
-    fill(old := kafka.bootstrap)
-    with BrokerProcess(tmp_path / "broker", port=free_port()) as broker:
-        new = broker.bootstrap_servers
-        for turn, server in enumerate((None, broker, kafka), 1):
-            with subprocess.Popen([*OTTLA, "migrate", "--from", old, "--to", new, "--follow"]) as process:
-                try:
-                    wait_until(lambda: unread(new) == unread(old), process.poll)
-                    write(old, range(turn * 30_000, (turn + 1) * 30_000))
-                    if server is not None:
-                        server.kill()
-                        server.start()
-                        write(old, range(6))
-                        wait_until(lambda: unread(new) == unread(old), process.poll)
-                finally:
-                    process.kill()
-        assert migrate(old, new)["groups"] == ["billing"]
-        assert unread(new) == unread(old) != unread(old, "billing") == unread(new, "billing")
+def test_the_way_back_to_apache_kafka(kafka: ApacheKafka, tmp_path: Path) -> None:
+    """The file is the one in the guide."""
+    guide = (Path(__file__).parents[2] / "docs/migrate.md").read_text().partition("## The way back")[2]
+    with BrokerProcess(tmp_path / "broker") as broker, Admin(old := broker.bootstrap_servers) as admin:
+        fill(old)
+        admin.configs.alter(ResourceType.TOPIC, "orders", {"ottla.backup.enable": "false"})
+        text = guide.split("```")[1].removeprefix("yaml").replace("localhost:9092", old)
+        (file := tmp_path / "back.yaml").write_text(text + "    emit.checkpoints.interval.seconds: 1\n")
+        with alone(new := kafka.bootstrap, tmp_path, file), Admin(new) as target:
+            log = (tmp_path / "worker.log").read_text
+            wait_until(lambda: target.offsets.committed("billing") and unread(new) == unread(old), log)
+            wait_until(lambda: unread(new, "billing") == unread(old, "billing"), log)
 
 
 def test_mirror_connectors_through_kills(kafka: ApacheKafka, tmp_path: Path) -> None:

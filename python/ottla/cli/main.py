@@ -36,7 +36,7 @@ COMMANDS: Final = {
     "cluster": "Show, rebalance and maintain brokers and controllers.",
     "connect": "Run and manage connectors: Kafka Connect without a JVM.",
     "tables": "Keep an Apache Iceberg table equal to a topic.",
-    "migrate": "Copy topics, records and group offsets from another Kafka cluster.",
+    "migrate": "Copy another Kafka cluster, with the same offsets.",
     "console": "Show a cluster in the browser.",
     "top": "Show throughput, lag and health live in the terminal.",
     "why": "Diagnose an unhealthy group, topic or cluster, and suggest a fix.",

@@ -68,7 +68,7 @@ def test_topics_get_three_replicas_while_one_of_three_brokers_is_down() -> None:
         registry.start(servers)
         registry.stop()
         factors = {view.name: len(view.partitions[0].replicas) for view in cluster.admin.topics.list_topics()}
-        assert {"copied", "_schemas"} < factors.keys()
+        assert {"copied", "_schemas"} <= factors.keys()
         assert set(factors.values()) == {3}, factors
 
 

@@ -68,8 +68,29 @@ def test_a_migration_stops(ottla: Ottla, tmp_path: Path) -> None:  # noqa: F811
 
         with forked(tmp_path, migrate, migrate) as broker:
             stopped = migrate(broker)
-        assert (stopped.status, REASON in " ".join(stopped.err.split())) == (2, True)
+        assert stopped.status == 1
+        assert "orders-0: needs a new copy, because it was copied up to offset 15" in stopped.err
         assert len(target.records("orders")) == len(SHARED) + len(LOST)
+
+
+def test_a_table_continues_after_a_migration_unless_it_is_ahead_of_the_copy(ottla: Ottla, tmp_path: Path) -> None:  # noqa: F811
+    def sync(broker: EmbeddedBroker, name: str) -> Any:
+        words = "tables", "sync", "orders", "--until-end", "--location", tmp_path / name
+        return ottla(*words, "-b", broker.bootstrap_servers)
+
+    with embedded() as old, embedded() as new:
+        old.create_topic("orders", partitions=1)
+        write(old, SHARED)
+        assert sync(old, "early").status == 0
+        assert ottla("migrate", "--from", old.bootstrap_servers, "--to", new.bootstrap_servers).status == 0
+        write(old, LOST)
+        assert sync(old, "late").status == 0
+        assert ottla("migrate", "--to", new.bootstrap_servers, "--promote", "--force").status == 0
+        write(new, NEW)
+        assert sync(new, "early").status == 0
+        assert [row["n"] for row in read(tmp_path / "early")] == [*SHARED, *NEW]
+        stopped = sync(new, "late")
+        assert (stopped.status, REASON in stopped.err) == (1, True)
 
 
 def test_a_file_sink_stops(tmp_path: Path) -> None:

@@ -240,7 +240,8 @@ class PartitionCopy:
             records=made.batches,
         )
         is_new = made.leader_epoch >= 0 and self.epochs.get(made.leader_epoch, math.inf) > position
-        return Append(request, made.records, made.leader_epoch if is_new else None, raises_doubt)
+        deleted = max(0, position - int.from_bytes(made.batches[:8]))  # those of the first batch below the log's start
+        return Append(request, max(0, made.records - deleted), made.leader_epoch if is_new else None, raises_doubt)
 
     def on_stored(self, append: Append) -> None:
         """Note that the target has stored the append's epoch and doubt."""

@@ -1,1 +1,1 @@
-"""Replication of topics and group offsets from another cluster: the MirrorMaker 2 connectors and `ottla migrate`."""
+"""Replication of topics and group offsets from another cluster: the MirrorMaker 2 connectors."""

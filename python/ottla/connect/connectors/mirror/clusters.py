@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import logging
 from collections.abc import Collection, Iterator, Mapping
 from contextlib import AsyncExitStack, contextmanager
@@ -59,7 +58,7 @@ def _explained() -> Iterator[None]:
     except KafkaError as error:
         if error.code not in (ErrorCode.INVALID_CONFIG, ErrorCode.POLICY_VIOLATION):
             raise
-        remedy = "config.properties.exclude or --exclude-configs can exclude a setting"
+        remedy = "config.properties.exclude can exclude a setting"
         raise KafkaError(error.code, f"{error} ({remedy})") from error
 
 
@@ -83,8 +82,6 @@ class Clusters:
         self.config, self.runs = config, OffsetMap()
         self.ids: dict[str, TopicIds] = {}
         """By source topic. `partitions` updates the source's ids, and `sync_topics` the target's."""
-        self.saved_settings: dict[str, dict[str, str | None]] = {}
-        """By topic, the target's settings that a migration has changed temporarily. `read_runs` updates this."""
         self.settings: dict[str, Both] = {}
         """By source topic, as of the last time that `sync_topics` copied them."""
         self._assigned_ids: dict[str, str | None] = {}
@@ -235,17 +232,14 @@ class Clusters:
         end = (await offsets_of(self.target, [partition], LATEST))[partition]
         while (reader.position(partition) or 0) < end:
             for record in await reader.poll(100):
-                # the key is a topic name, so the value holds saved settings
-                if record.key and record.key.startswith(b'"'):
-                    self.saved_settings[json.loads(record.key)] = json.loads(record.value or b"{}")
-                elif record.key and record.value:
+                if record.key and record.value:
                     self.runs.replay(record.key, record.value)
 
-    async def checkpoints(self, *, complete: bool = False) -> dict[str, dict[TopicPartition, Checkpoint]]:
-        """Return the translated offsets of each group, by target partition. `complete` is as for `list_groups`."""
+    async def checkpoints(self) -> dict[str, dict[TopicPartition, Checkpoint]]:
+        """Return the translated offsets of each group, by target partition."""
         config, found = self.config, dict[str, dict[TopicPartition, Checkpoint]]()
         existing = {(v.name, n): id_of(v) for v in await self.target.topics.list_topics() for n in v.partitions}
-        for listed in await self.source.groups.list_groups(complete=complete):
+        for listed in await self.source.groups.list_groups():
             group = listed.group_id
             if (
                 listed.kind.lower() == "share"

@@ -48,7 +48,13 @@ class MirrorConfig:
     )
     config_properties_exclude: Annotated[
         tuple[str, ...], Setting("Topic settings that are not copied.", check=check_patterns)
-    ] = (r".*\.throttled\.replicas", r"message\.timestamp\..*", r"min\.insync\.replicas", r"unclean\.leader\..*")
+    ] = (
+        r".*\.throttled\.replicas",
+        r"message\.timestamp\..*",
+        r"min\.insync\.replicas",
+        r"unclean\.leader\..*",
+        r"ottla\..*",
+    )
     replication_policy_class: Annotated[str, Setting("IdentityReplicationPolicy keeps the topics' names.")] = (
         "org.apache.kafka.connect.mirror.DefaultReplicationPolicy"
     )

@@ -140,7 +140,6 @@ class MirrorSourceTask(_MirrorTask[MirrorSourceConfig]):
             (
                 TopicPartition(topic, r.source_partition["partition"]),
                 r.source_offset["offset"],
-                r.source_offset["leader_epoch"],
                 at,
             )
             for r, at in written

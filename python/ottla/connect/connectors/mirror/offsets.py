@@ -12,7 +12,6 @@ from bisect import bisect_right
 from collections.abc import Iterable, Mapping
 from typing import NamedTuple
 
-from ottla._common.position import Position
 from ottla._common.topic_partition import TopicPartition
 
 
@@ -35,8 +34,6 @@ class OffsetMap:
     def __init__(self) -> None:
         self._runs: dict[TopicPartition, list[Run]] = {}
         self._ids: dict[TopicPartition, TopicIds] = {}
-        self._epochs: dict[TopicPartition, int] = {}
-        """The source's leader epoch at the end of each partition's last run."""
 
     def ids(self, partition: TopicPartition) -> TopicIds:
         """Return the topics that a partition's runs belong to."""
@@ -58,28 +55,14 @@ class OffsetMap:
         topic, partition, downstream = json.loads(key)
         upstream, length, *history = json.loads(value)
         self._identify(TopicPartition(topic, partition), TopicIds(*history[:2]))
-        self._epochs[TopicPartition(topic, partition)] = history[2] if history[2:] else -1
         self._add(TopicPartition(topic, partition), Run(upstream, downstream, length))
 
-    def begin(self, partition: TopicPartition, downstream: int, ids: TopicIds) -> tuple[bytes, bytes]:
-        """Record that a partition's copy starts at this target offset. Return the key and value for `replay`."""
-        record = json.dumps([*partition, downstream]).encode(), json.dumps([0, 0, *ids]).encode()
-        self.replay(*record)
-        return record
-
-    def advance(self, partition: TopicPartition, upstream: int, leader_epoch: int = -1) -> tuple[bytes, bytes]:
-        """Record that nothing before this source offset is left to copy. Return the key and value for `replay`."""
-        key = [*partition, self.translate(partition, upstream)]
-        record = json.dumps(key).encode(), json.dumps([upstream, 0, *self.ids(partition), leader_epoch]).encode()
-        self.replay(*record)
-        return record
-
     def on_copied(
-        self, copied: Iterable[tuple[TopicPartition, int, int, int]], ids: Mapping[str, TopicIds]
+        self, copied: Iterable[tuple[TopicPartition, int, int]], ids: Mapping[str, TopicIds]
     ) -> list[tuple[bytes, bytes]]:
-        """Record each (partition, source offset, its leader epoch, target offset). Return records for `replay`."""
+        """Record each (partition, source offset, target offset). Return records for `replay`."""
         changed = {}
-        for partition, upstream, leader_epoch, downstream in copied:
+        for partition, upstream, downstream in copied:
             if self._ids.get(partition) != ids[partition.topic]:
                 self._identify(partition, ids[partition.topic])
             run = Run(upstream, downstream, 1)
@@ -87,25 +70,8 @@ class OffsetMap:
                 if upstream - last.upstream == downstream - last.downstream == last.length:
                     run = Run(last.upstream, last.downstream, last.length + 1)
             self._add(partition, run)
-            self._epochs[partition] = leader_epoch
-            changed[*partition, run.downstream] = run.upstream, run.length, *ids[partition.topic], leader_epoch
+            changed[*partition, run.downstream] = run.upstream, run.length, *ids[partition.topic]
         return [(json.dumps(key).encode(), json.dumps(value).encode()) for key, value in changed.items()]
-
-    def next_offset(self, partition: TopicPartition) -> int | None:
-        """Return the source offset at which the copy continues, or None if it has not begun."""
-        runs = self._runs.get(partition)
-        return runs[-1].upstream + runs[-1].length if runs else None
-
-    def position(self, partition: TopicPartition) -> Position | None:
-        """Return `next_offset` with its leader epoch."""
-        return None if (offset := self.next_offset(partition)) is None else Position(offset, self._epochs[partition])
-
-    def count_before(self, partition: TopicPartition, downstream: int, *, upstream_min: int) -> int:
-        """Count the copied records before a target offset whose source offset is at least `upstream_min`."""
-        return sum(
-            len(range(max(0, upstream_min - run.upstream), min(run.length, downstream - run.downstream)))
-            for run in self._runs.get(partition, [])
-        )
 
     def translate(self, partition: TopicPartition, offset: int) -> int:
         """Translate a committed source offset. If runs are missing, the result is too low, never too high."""

@@ -1,0 +1,129 @@
+"""Copies the offsets and settings of consumer, streams and share groups."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Collection, Mapping
+from typing import Any, Final
+
+import anyio
+
+from ottla.client import Admin, ConfigSource, ResourceType, TopicPartition
+from ottla.errors import ErrorCode, KafkaError
+from ottla.migrate.core.groups import offsets_to_commit
+from ottla.migrate.plan import Report, Selection
+from ottla.migrate.requests import Mirrors
+from ottla.migrate.topics import apply_accepted, overrides
+
+CONCURRENT_GROUPS: Final = 16
+RENEWAL_S: Final = 3600.0
+"""How often unchanged offsets are committed again, since the target expires those of a group without members."""
+HAS_MEMBERS: Final = (ErrorCode.UNKNOWN_MEMBER_ID, ErrorCode.NON_EMPTY_GROUP)
+
+
+class Groups:
+    """The groups of a migration. Only offsets of read-only topics are set: after a promotion they are the target's."""
+
+    def __init__(
+        self, source: Admin, target: Admin, mirrors: Mirrors, selection: Selection, report: Report, *, is_dry: bool
+    ) -> None:
+        self._source, self._target, self._mirrors = source, target, mirrors
+        self._selection, self._report, self._is_dry = selection, report, is_dry
+        self.copied: set[str] = set()
+        self.active: set[str] = set()
+        """The groups that have members in the target, and keep their offsets there."""
+        self.active_in_source: set[str] = set()
+        self._written: dict[str, tuple[Any, float]] = {}
+        self._settings: dict[str, Mapping[str, str]] = {}
+
+    async def sync(self, ends: Mapping[TopicPartition, int], queues: Collection[str], *, is_final: bool) -> None:
+        """Copy every group, and report the errors.
+
+        Args:
+            ends: The copied partitions, with their ends in the target.
+            queues: The share groups of queues, which have settings before they have a first member.
+            is_final: Whether the offsets must include those of open transactions.
+        """
+        try:
+            listed = await self._source.groups.list_groups(complete=True)
+        except KafkaError as error:
+            self._report.fail("groups", f"the source cannot list all of them: {error}")
+            return
+        self._report.succeed("groups")
+        kinds = dict.fromkeys(queues, "share") | {group.group_id: group.kind.lower() for group in listed}
+        waiting = iter([group for group in sorted(kinds) if self._selection.copies_group(group)])
+        existing = {group.group_id for group in listed}
+
+        async def work() -> None:
+            for group in waiting:
+                try:
+                    await self._sync_group(group, kinds[group], ends if group in existing else {}, queues, is_final)
+                    self._report.succeed(f"group {group}")
+                except KafkaError as error:
+                    if error.code in HAS_MEMBERS:
+                        self.active.add(group)
+                        self.copied.discard(group)
+                    else:
+                        self._report.fail(f"group {group}", error)
+
+        async with anyio.create_task_group() as tasks:
+            for _ in range(CONCURRENT_GROUPS):
+                tasks.start_soon(work)
+        self.active_in_source = {g.group_id for g in listed if g.state.lower() not in ("empty", "dead")} & self.copied
+
+    async def _sync_group(
+        self, group: str, kind: str, ends: Mapping[TopicPartition, int], queues: Collection[str], is_final: bool
+    ) -> None:
+        offsets: Mapping[TopicPartition, Any] = {}
+        write: Callable[[str, Any], Awaitable[None]] = self._target.groups.set_offsets
+        if ends and kind == "share":
+            write, offsets = self._target.groups.set_share_offsets, await self._share_offsets(group, ends, is_final)
+        elif ends:
+            offsets = offsets_to_commit(await self._source.offsets.committed(group, require_stable=is_final), ends)
+        if kind not in ("", "classic") and (offsets or group in queues):
+            await self._sync_settings(group)
+        before, written_s = self._written.get(group, (None, 0.0))
+        if offsets and not self._is_dry and (offsets != before or anyio.current_time() > written_s + RENEWAL_S):
+            # Another command may have promoted the topics since `ends` was read.
+            described = await self._mirrors.describe({partition.topic for partition in offsets})
+            read_only = {topic.name for topic in described.topics if not topic.is_promoted}
+            if allowed := {partition: at for partition, at in offsets.items() if partition.topic in read_only}:
+                await write(group, allowed)
+            self._written[group] = offsets, anyio.current_time()
+        if offsets:
+            self.copied.add(group)
+            self.active.discard(group)
+
+    async def _share_offsets(
+        self, group: str, ends: Mapping[TopicPartition, int], is_final: bool
+    ) -> dict[TopicPartition, int]:
+        """Return the start offsets. No request reads or sets the state of the records after them."""
+        groups = self._source.groups
+        starts = {at: min(start, ends[at]) for at, start in (await groups.share_offsets(group)).items() if at in ends}
+        for row in await groups.lag(await groups.describe(group)) if is_final and starts else ():
+            done = 0 if row.committed is None or row.lag is None else row.log_end_offset - row.committed - row.lag
+            if done > 0 and row.partition in starts:
+                self._report.omit(
+                    f"the acknowledgements of share group {group} after offset {row.committed} of {row.partition}, "
+                    f"its oldest unfinished record. Up to {done} finished records will be delivered again"
+                )
+        return starts
+
+    async def _sync_settings(self, group: str) -> None:
+        try:
+            wanted = overrides(
+                await self._source.configs.describe(ResourceType.GROUP, group), ConfigSource.GROUP_CONFIG
+            )
+        except KafkaError as error:
+            if error.retriable:
+                raise
+            self._report.omit(f"the settings of group {group}, which the source does not show: {error}")
+            return
+
+        async def alter(settings: Mapping[str, str]) -> None:
+            if settings:
+                await self._target.configs.alter(ResourceType.GROUP, group, settings, validate_only=self._is_dry)
+
+        if wanted != self._settings.get(group):
+            for text in (await apply_accepted(wanted, alter)).values():
+                self._report.omit(f"the setting {text} of group {group}")
+            self._settings[group] = wanted
