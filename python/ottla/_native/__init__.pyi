@@ -538,6 +538,11 @@ class Partition:
             OSError: The disk failed.
         """
 
+    def read_cached_batches(
+        self, offset: int, *, max_bytes: int, committed_only: bool = False
+    ) -> tuple[bytes, list[BatchTuple]] | None:
+        """Like `read_batches`, or None if that needs the disk or the first batch exceeds `max_bytes`. Non-blocking."""
+
     def bytes_available(self, offset: int, *, committed_only: bool = False) -> int:
         """Estimate how many bytes a read from `offset` could return. Non-blocking."""
 

@@ -35,6 +35,20 @@ def build_batch(
     """
 
 @final
+class BatchSlicer:
+    """A decompressed batch, from which smaller batches can be cut."""
+
+    def __new__(cls, batch: bytes, *, limit_bytes: int) -> BatchSlicer:
+        """Index a batch. Blocking. Raises `ValueError` if it is corrupt or expands beyond `limit_bytes`."""
+
+    @property
+    def size_bytes(self) -> int:
+        """The memory that it holds."""
+
+    def slice(self, first_offset: int, last_offset: int) -> bytes:
+        """Return the batch, uncompressed, as if compaction had left only this inclusive range. Non-blocking."""
+
+@final
 class RecordBatch:
     """A batch decoded by `decode_batches`. Timestamps are Unix milliseconds, or -1 for none."""
 

@@ -88,7 +88,7 @@ mod _native {
     #[pymodule_export]
     use crate::record_slice::RecordSlice;
     #[pymodule_export]
-    use crate::records::{RecordBatch, build_batch, decode_batches, find_batch};
+    use crate::records::{BatchSlicer, RecordBatch, build_batch, decode_batches, find_batch};
     #[pymodule_export]
     use crate::remote::{RemoteChunk, RemoteCompaction, RemoteLog, RemoteStatus, RemoteUpload};
     #[pymodule_export]

@@ -10,7 +10,7 @@ use ottla_log::producer_state::Checks;
 use ottla_log::verification::{Guard, Verified};
 use ottla_plane::data_plane::rules::ProduceRules;
 use ottla_plane::partition::{
-    AppendState, Appended, EpochEndOffset, LogEnd, MirrorAppend, Partition as CorePartition,
+    AppendState, Appended, BatchesRead, EpochEndOffset, LogEnd, MirrorAppend, Partition as CorePartition,
     PartitionOffsets as CoreOffsets,
 };
 use ottla_record::control::{MarkerType, TransactionMarker};
@@ -52,6 +52,14 @@ pub struct PartitionOffsets {
 
 fn log_end((leader_epoch, offset): (i32, i64)) -> LogEnd {
     LogEnd { leader_epoch, offset }
+}
+
+fn batches_into_py<'py>(py: Python<'py>, read: &BatchesRead) -> (Bound<'py, PyBytes>, Vec<BatchTuple>) {
+    let batches = read
+        .batches
+        .iter()
+        .map(|batch| (batch.base_offset, batch.last_offset, batch.position, batch.is_aborted));
+    (PyBytes::new(py, &read.bytes), batches.collect())
 }
 
 fn isolation_of(committed_only: bool) -> Isolation {
@@ -332,11 +340,22 @@ impl Partition {
         let isolation = isolation_of(committed_only);
         let read = py.detach(|| self.core.read_batches(offset, max_bytes, isolation));
         let read = read.map_err(|error| into_py(py, &error))?;
-        let batches = read
-            .batches
-            .iter()
-            .map(|batch| (batch.base_offset, batch.last_offset, batch.position, batch.is_aborted));
-        Ok((PyBytes::new(py, &read.bytes), batches.collect()))
+        Ok(batches_into_py(py, &read))
+    }
+
+    #[pyo3(signature = (offset, *, max_bytes, committed_only=false))]
+    fn read_cached_batches<'py>(
+        &self,
+        py: Python<'py>,
+        offset: i64,
+        max_bytes: usize,
+        committed_only: bool,
+    ) -> PyResult<Option<(Bound<'py, PyBytes>, Vec<BatchTuple>)>> {
+        let read = self
+            .core
+            .read_cached_batches(offset, max_bytes, isolation_of(committed_only));
+        let read = read.map_err(|error| into_py(py, &error))?;
+        Ok(read.map(|read| batches_into_py(py, &read)))
     }
 
     #[pyo3(signature = (offset, *, committed_only=false))]

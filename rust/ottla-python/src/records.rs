@@ -10,6 +10,7 @@ use ottla_record::builder::{BatchBuilder, BatchOptions, NewRecord};
 use ottla_record::compression::{Codec, Compression};
 use ottla_record::legacy::all_to_v2;
 use ottla_record::records::{Record, Records, RecordsError};
+use ottla_record::slicing;
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use pyo3::pybacked::PyBackedBytes;
@@ -84,6 +85,28 @@ pub fn header_key<'py>(py: Python<'py>, key: &[u8]) -> PyResult<Bound<'py, PyStr
     match std::str::from_utf8(key) {
         Ok(key) => Ok(PyString::new(py, key)),
         Err(_) => PyString::from_encoded_object(&PyBytes::new(py, key), Some(c"utf-8"), Some(c"surrogateescape")),
+    }
+}
+
+#[pyclass(frozen, module = "ottla._native")]
+pub struct BatchSlicer(slicing::BatchSlicer);
+
+#[pymethods]
+impl BatchSlicer {
+    #[new]
+    #[pyo3(signature = (batch, *, limit_bytes))]
+    fn new(py: Python<'_>, batch: &[u8], limit_bytes: usize) -> PyResult<Self> {
+        let slicer = py.detach(|| slicing::BatchSlicer::new(BatchView::parse(batch)?, limit_bytes));
+        slicer.map(Self).map_err(value_error)
+    }
+
+    #[getter]
+    fn size_bytes(&self) -> usize {
+        self.0.size_bytes()
+    }
+
+    fn slice<'py>(&self, py: Python<'py>, first_offset: i64, last_offset: i64) -> Bound<'py, PyBytes> {
+        PyBytes::new(py, &self.0.slice(first_offset, last_offset))
     }
 }
 

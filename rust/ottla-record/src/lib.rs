@@ -20,6 +20,7 @@ pub mod message;
 pub mod records;
 mod rejection;
 pub mod scan;
+pub mod slicing;
 pub mod types;
 pub mod validate;
 mod varint;

@@ -9,7 +9,7 @@ use ottla_record::compression::EXPANSION_LIMIT_BYTES;
 use ottla_record::legacy::all_to_v2;
 use ottla_record::types::Isolation;
 
-use super::{AbortedTxn, Partition};
+use super::{AbortedTxn, Partition, ReadResult};
 
 /// The offset range and position of one batch in a `BatchesRead`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -43,6 +43,39 @@ impl Partition {
         self.check_is_leader()?;
         let read = self.read(offset, max_bytes, isolation, true, -1, -1)?;
         let bytes = read.to_bytes().map_err(Error::storage("reading records"))?;
+        self.find_batches(read, bytes)
+    }
+
+    /// Like `read_batches`, but returns `None` if that needs the disk, or if the first batch exceeds `max_bytes`.
+    /// Non-blocking.
+    ///
+    /// # Errors
+    /// See `read_batches`.
+    pub fn read_cached_batches(
+        &self,
+        offset: i64,
+        max_bytes: usize,
+        isolation: Isolation,
+    ) -> Result<Option<BatchesRead>> {
+        self.check_is_leader()?;
+        let read = self.read_in_memory(offset, max_bytes, isolation, true, -1, -1)?;
+        let Some(read) = read.filter(|read| read.size_bytes() <= max_bytes) else {
+            return Ok(None);
+        };
+        let mut bytes = vec![0; read.size_bytes()];
+        let mut rest = &mut bytes[..];
+        for slice in &read.slices {
+            let (now, later) = rest.split_at_mut(slice.len);
+            let copied = slice.file.read_cached_at(now, slice.position);
+            if copied.map_err(Error::storage("reading records"))? != Some(slice.len) {
+                return Ok(None);
+            }
+            rest = later;
+        }
+        self.find_batches(read, bytes).map(Some)
+    }
+
+    fn find_batches(&self, read: ReadResult, bytes: Vec<u8>) -> Result<BatchesRead> {
         let (in_v2, failed) = all_to_v2(&bytes, EXPANSION_LIMIT_BYTES);
         let made = match in_v2 {
             Cow::Borrowed(_) => None,
