@@ -18,6 +18,7 @@ from ottla._protocol.messages.create_topics import (
 )
 from ottla.broker.clock import now_ms
 from ottla.broker.config import BrokerConfig
+from ottla.broker.config.group import ASSIGN_ALL, GROUP_KEYS
 from ottla.broker.config.group_overrides import GROUP_RESOURCE, group_settings
 from ottla.broker.config.keys.modern_group import CONSUMER_ASSIGNORS
 from ottla.broker.coordinator.coordinated_topic import CoordinatedTopic
@@ -187,6 +188,10 @@ class GroupCoordinator:
         if deleted:
             for partition in self.runtime.partitions():
                 self.runtime.command(partition, lambda machine, _: machine.on_topics_deleted(deleted))
+        created = {t.name: topic_id for topic_id, t in after.topics.items() if topic_id not in before.topics}
+        if created and before.topics:  # the first image is not news
+            for partition in self.runtime.partitions():
+                self.runtime.command(partition, lambda machine, _: machine.share_states.on_topics_created(created))
 
     def _configure(self, config: BrokerConfig, image: MetadataImage, *, has_group_configs: bool) -> None:
         if config is self._config and not has_group_configs:
@@ -341,7 +346,11 @@ def group_config(config: BrokerConfig, image: MetadataImage) -> GroupConfig:
         consumer_regex_refresh_interval_ms=config.integer("group.consumer.regex.refresh.interval.ms"),
         share_defaults=ShareGroupConfig(**group_settings(config, _SHARE_KEYS, {})),
         share_overrides={
-            name: ShareGroupConfig(**group_settings(config, _SHARE_KEYS, texts)) for name, texts in of_groups.items()
+            name: ShareGroupConfig(
+                **group_settings(config, _SHARE_KEYS, texts),
+                assigns_all=GROUP_KEYS[ASSIGN_ALL].parse(texts.get(ASSIGN_ALL, "false")),
+            )
+            for name, texts in of_groups.items()
         },
         streams_defaults=streams_group_config(config, {}),
         streams_overrides={name: streams_group_config(config, texts) for name, texts in of_groups.items()},

@@ -37,7 +37,10 @@ class ConsumerGroupConfig(Struct, frozen=True, kw_only=True):
 
 
 class ShareGroupConfig(ConsumerGroupConfig, frozen=True, kw_only=True):
-    """The settings that can be overridden per share group: the same as for a consumer group."""
+    """The settings that can be overridden per share group: those of a consumer group, and one more."""
+
+    assigns_all: bool = False
+    """`ottla.share.assign.all.partitions`."""
 
 
 class StreamsGroupConfig(Struct, frozen=True, kw_only=True):

@@ -118,6 +118,8 @@ class StatesInitializing(NamedTuple):
     group_id: str
     state_epoch: int
     topics: Mapping[uuid.UUID, NamedSet]
+    followed: frozenset[uuid.UUID] = frozenset()
+    """The topics whose partitions are newer than the group's subscription, and therefore start at offset 0."""
 
 
 WriteEvent: TypeAlias = GroupCreated | AssignmentStored | StaticMemberReplaced | GroupDowngraded

@@ -38,6 +38,14 @@ def assign_simple(
     return {member_id: _target(partitions) for member_id, partitions in found.items()}
 
 
+def assign_all(members: Mapping[str, MemberSpec], assignable: Mapping[uuid.UUID, frozenset[int]]) -> dict[str, Target]:
+    """Give every member all partitions of its topics, so that no record waits for a busy or dead member."""
+    return {
+        member_id: {topic_id: assignable[topic_id] for topic_id in sorted(member.subscribed & assignable.keys())}
+        for member_id, member in members.items()
+    }
+
+
 def _spread(
     member_ids: Sequence[str],
     partitions: Sequence[_Partition],

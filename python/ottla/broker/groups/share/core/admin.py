@@ -151,7 +151,7 @@ class ShareStates:
         for name in names:
             topic_id = self._topics.image.topic_ids.get(name)
             if topic_id is not None and topic_id in states.initialized:
-                gone[topic_id] = states.initialized[topic_id]
+                gone[topic_id] = states.known()[topic_id]
             elif topic_id is not None and topic_id in states.deleting:
                 gone[topic_id] = NamedSet(name, frozenset(range(self._topics.partition_count(topic_id))))
             else:
@@ -194,6 +194,17 @@ class ShareStates:
         there = {topic_id: topic for topic_id, topic in gone.items() if topic_id in self._topics.image.topics}
         left = StatePartitions(deleting={topic_id: topic.name for topic_id, topic in there.items()})
         return Outcome().write([left.record(group_id)], Reply(caller.token, StateDeletion(topics=there)))
+
+    def on_topics_created(self, created: Mapping[str, uuid.UUID]) -> Outcome:
+        """Make the groups that already subscribe to these names start at offset 0, as after a topic is recreated."""
+        records = []
+        for group in self._table.shares:
+            states = group.states or StatePartitions()
+            ids = {created[name]: name for name in group.subscribers if name in created}
+            if new := (ids.keys() & self._topics.image.topics.keys()) - states.known().keys():
+                followed = {topic_id: NamedSet(ids[topic_id], frozenset()) for topic_id in new}
+                records.append(states.with_initialized(followed).record(group.group_id))
+        return Outcome().write_each(records) if records else Outcome()
 
     def on_topics_deleted(self, topic_ids: Collection[uuid.UUID]) -> list[CoordinatorRecord]:
         """Remove deleted topics from all groups. The share coordinator drops their state by itself."""

@@ -47,6 +47,7 @@ class StatePartitions(NamedTuple):
 
     initializing: Mapping[uuid.UUID, NamedSet] = {}
     initialized: Mapping[uuid.UUID, NamedSet] = {}
+    """Further partitions of these topics start at offset 0. One that was created under a subscription has none yet."""
     deleting: Mapping[uuid.UUID, str] = {}
     """Topic names by id."""
 
@@ -148,6 +149,8 @@ class ShareGroup(PartitionGroup[ShareMember]):
         """The number of subscribed members by topic name."""
         self.requested_ms: dict[uuid.UUID, int] = {}
         """When the initialization of each topic's state was last requested, in monotonic milliseconds."""
+        self.assigns_all = False
+        """Whether this coordinator's last targets gave every member all partitions."""
 
     @property
     def exists(self) -> bool:
@@ -197,6 +200,7 @@ class ShareGroup(PartitionGroup[ShareMember]):
     def rebuild(self) -> None:
         self.subscribers.clear()
         self.requested_ms.clear()
+        self.assigns_all = False
         super().rebuild()
 
 

@@ -23,7 +23,7 @@ from ottla.broker.coordinator.core.shard import CoordinatorRecord, Instant, Outc
 from ottla.broker.coordinator.core.timers import Timers
 from ottla.broker.groups.classic.core.rebalance import Rebalancing
 from ottla.broker.groups.core.assignors.model import MemberSpec, Target
-from ottla.broker.groups.core.assignors.simple import assign_simple
+from ottla.broker.groups.core.assignors.simple import assign_all, assign_simple
 from ottla.broker.groups.core.caller import Caller
 from ottla.broker.groups.core.events import StatesInitializing, TimerEvent
 from ottla.broker.groups.core.group_store import GroupTable
@@ -34,6 +34,8 @@ from ottla.broker.groups.share.core.records import ShareMemberMetadataValue
 from ottla.errors import ErrorCode
 
 MEMBER_ID_LENGTH_MAX = 36
+INITIALIZING_HEARTBEAT_MS = 100
+"""The heartbeat interval while the members of a group that assigns all partitions wait for their initialization."""
 
 
 class ShareHeartbeats(ModernHeartbeats[ShareGroup, ShareMember, ShareGroupHeartbeatRequest]):
@@ -87,11 +89,15 @@ class ShareHeartbeats(ModernHeartbeats[ShareGroup, ShareMember, ShareGroupHeartb
         subscribers = group.subscribers - Counter(old.topics) + Counter(new.topics)
         epoch, target_epoch = group.epoch, group.assignment_epoch
         force = new.topics != old.topics or (target_epoch >= epoch and group.has_unassigned(topics.image.topics))
+        force |= target_epoch >= epoch and group.assigns_all != config.assigns_all
         if force or group.needs_topic_check:
             epoch = group.update_epoch(topics.hash_of(subscribers), records, force=force)
 
         target = group.target_of(new.member_id)
-        if group.needs_targets(epoch, interval_ms=config.assignment_interval_ms, wall_ms=now.wall_ms):
+        # Assigning everything changes no other member's target, so a new member need not wait for the interval.
+        interval_ms = 0 if config.assigns_all else config.assignment_interval_ms
+        if group.needs_targets(epoch, interval_ms=interval_ms, wall_ms=now.wall_ms):
+            group.assigns_all = config.assigns_all
             targets = self._compute_targets(group, new)
             records += group.target_records(targets, epoch, now.wall_ms)
             target_epoch, target = epoch, targets[new.member_id]
@@ -103,10 +109,13 @@ class ShareHeartbeats(ModernHeartbeats[ShareGroup, ShareMember, ShareGroupHeartb
         initializing = self._initialize(group, subscribers, epoch, now, records)
         self.timers.schedule("session", group.group_id, new.member_id, now.now_ms + config.session_timeout_ms)
         with_assignment = joins or request.subscribed_topic_names is not None or new.assigned != old.assigned
+        heartbeat_ms = config.heartbeat_interval_ms
+        if config.assigns_all and group.requested_ms:
+            heartbeat_ms = min(heartbeat_ms, INITIALIZING_HEARTBEAT_MS)
         response = ShareGroupHeartbeatResponse(
             member_id=new.member_id,
             member_epoch=new.member_epoch,
-            heartbeat_interval_ms=config.heartbeat_interval_ms,
+            heartbeat_interval_ms=heartbeat_ms,
             assignment=_wire_assignment(new.assigned) if with_assignment else None,
         )
         out.write(records, Reply(caller.token, response), then=initializing)
@@ -121,7 +130,8 @@ class ShareHeartbeats(ModernHeartbeats[ShareGroup, ShareMember, ShareGroupHeartb
             for member_id, member in {**dict(group.members.items()), updated.member_id: updated}.items()
         }
         initialized = (group.states or StatePartitions()).initialized
-        return assign_simple(specs, {topic_id: topic.partitions for topic_id, topic in initialized.items()})
+        assignable = {topic_id: topic.partitions for topic_id, topic in initialized.items() if topic.partitions}
+        return (assign_all if group.assigns_all else assign_simple)(specs, assignable)
 
     def _reconciled(self, member: ShareMember, epoch: int, target: Target) -> ShareMember:
         """Return the member with its target assignment, limited to the topics that it subscribes to."""
@@ -158,7 +168,9 @@ class ShareHeartbeats(ModernHeartbeats[ShareGroup, ShareMember, ShareGroupHeartb
         records.append((states or StatePartitions()).with_initializing(missing).record(group.group_id))
         for topic_id in missing:
             group.requested_ms[topic_id] = now.now_ms
-        return StatesInitializing(group.group_id, epoch, missing)
+        # `share.auto.offset.reset` would skip what was written to an added partition before this point (KAFKA-20742).
+        followed = frozenset(() if states is None else missing.keys() & states.initialized.keys())
+        return StatesInitializing(group.group_id, epoch, missing, followed)
 
     def on_committed(self, event: StatesInitializing) -> None:
         self._initializations.append(event)
