@@ -122,6 +122,7 @@ class FakePartition:
 
     log_dir = 0
     is_held = False
+    is_cached = False
 
     def __init__(self, *records: CoordinatorRecord, high_watermark: int | None = None, topic_id: bytes = b"") -> None:
         self.topic_id = topic_id
@@ -190,6 +191,9 @@ class FakePartition:
             raise KafkaError(ErrorCode.OFFSET_OUT_OF_RANGE)
         offsets = range(offset, self.high_watermark)
         return bytes(len(offsets)), [(at, at, at - offset, False) for at in offsets]
+
+    def read_cached_batches(self, offset: int, *, max_bytes: int, committed_only: bool) -> Any:
+        return self.read_batches(offset, max_bytes=max_bytes, committed_only=committed_only) if self.is_cached else None
 
     def bytes_available(self, offset: int, *, committed_only: bool) -> int:
         assert not committed_only

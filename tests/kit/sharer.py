@@ -7,6 +7,7 @@ import time
 import uuid
 from typing import Any
 
+from ottla._protocol.messages import describe_share_group_offsets as share_offsets
 from ottla._protocol.messages import share_acknowledge
 from ottla._protocol.messages.find_coordinator import FindCoordinatorRequest
 from ottla._protocol.messages.incremental_alter_configs import (
@@ -20,6 +21,7 @@ from ottla._protocol.messages.share_group_heartbeat import ShareGroupHeartbeatRe
 from ottla._protocol.versions import ApiKey
 from ottla.errors import ErrorCode
 from ottla.testing.broker import BrokerProcess, EmbeddedBroker
+from tests.kit.waiting import wait_until
 from tests.kit.wire import Wire
 
 GAP, ACCEPT, RELEASE, REJECT, RENEW = range(5)
@@ -37,12 +39,23 @@ def configure(wire: Wire, group: str, **configs: str) -> None:
     assert response.responses[0].error_code is ErrorCode.NONE, response
 
 
-class Sharer(Wire):
-    """Fetches partition 0 of a topic. Joins the group on entering the `with` block."""
+def deliveries(wire: Wire, group: str, topic: str) -> Any:
+    """Return what the leader of partition 0 reports about a group's unfinished records."""
+    topics = (share_offsets.DescribeShareGroupOffsetsRequestTopic(topic_name=topic, partitions=(0,)),)
+    groups = (share_offsets.DescribeShareGroupOffsetsRequestGroup(group_id=group, topics=topics),)
+    request = share_offsets.DescribeShareGroupOffsetsRequest(groups=groups, include_deliveries=True)
+    (found,) = wait_until(
+        lambda: wire.ask(ApiKey.DESCRIBE_SHARE_GROUP_OFFSETS, 1, request).groups[0].topics[0].partitions[0].deliveries
+    )
+    return found
 
-    def __init__(self, broker: BrokerProcess | EmbeddedBroker, group: str, topic: str) -> None:
+
+class Sharer(Wire):
+    """Fetches one partition of a topic. Joins the group on entering the `with` block."""
+
+    def __init__(self, broker: BrokerProcess | EmbeddedBroker, group: str, topic: str, *, partition: int = 0) -> None:
         super().__init__(broker.port)
-        self.group, self.topic = group, topic
+        self.group, self.topic, self.partition = group, topic, partition
         self.member_id = base64.urlsafe_b64encode(uuid.uuid4().bytes).rstrip(b"=").decode()
         request = MetadataRequest(topics=(MetadataRequestTopic(name=topic),))
         (found,) = self.ask(ApiKey.METADATA, 12, request).topics
@@ -51,7 +64,7 @@ class Sharer(Wire):
         self.epoch = 0
 
     def __enter__(self) -> Sharer:
-        """Become a member, and wait for partition 0."""
+        """Become a member, and wait for an assignment."""
         try:
             self._join()
         except BaseException:
@@ -81,9 +94,11 @@ class Sharer(Wire):
         request = ShareGroupHeartbeatRequest(group_id=self.group, member_id=self.member_id, member_epoch=-1)
         assert self.ask(ApiKey.SHARE_GROUP_HEARTBEAT, 1, request).error_code is ErrorCode.NONE
 
-    def begin_fetch(self, *, max_wait_ms: int = 10_000, max_records: int = 500, epoch: int | None = None) -> None:
+    def begin_fetch(
+        self, *, max_wait_ms: int = 10_000, max_records: int = 500, epoch: int | None = None, is_strict: bool = False
+    ) -> None:
         """Send a fetch. `end_fetch` receives its response."""
-        partition = FetchPartition(partition_index=0)
+        partition = FetchPartition(partition_index=self.partition)
         topics = (FetchTopic(topic_id=self.topic_id, partitions=(partition,)),) if self.epoch == 0 else ()
         request = ShareFetchRequest(
             group_id=self.group,
@@ -93,6 +108,7 @@ class Sharer(Wire):
             min_bytes=1,
             max_records=max_records,
             batch_size=max_records,
+            share_acquire_mode=int(is_strict),
             topics=topics,
         )
         self.send(ApiKey.SHARE_FETCH, 2, request)
@@ -114,7 +130,7 @@ class Sharer(Wire):
         batch = share_acknowledge.AcknowledgementBatch(
             first_offset=first_offset, last_offset=last_offset, acknowledge_types=(kind,)
         )
-        row = share_acknowledge.AcknowledgePartition(partition_index=0, acknowledgement_batches=(batch,))
+        row = share_acknowledge.AcknowledgePartition(partition_index=self.partition, acknowledgement_batches=(batch,))
         request = share_acknowledge.ShareAcknowledgeRequest(
             group_id=self.group,
             member_id=self.member_id,

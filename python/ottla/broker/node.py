@@ -220,16 +220,18 @@ class BrokerServer:
             self._metadata.wait_taken_over = self._remote.runtime.wait_taken_over
             self._storage.bucket = self._remote
         leaders = self._replication.leaders
-        self._share = Share(handlers, plane, publisher, controller, peers, leaders=leaders, disk_threads=disk_threads)
-        self._groups = Groups(
+        self._share = Share(
             handlers,
             plane,
             publisher,
             controller,
+            peers,
             request_batch=request_batch,
             leaders=leaders,
-            share_states=self._share.states,
-            on_share_states_moved=self._share.partitions.evict_topics,
+            disk_threads=disk_threads,
+        )
+        self._groups = Groups(
+            handlers, plane, publisher, controller, request_batch=request_batch, leaders=leaders, share=self._share
         )
         self._transactions = Transactions(
             handlers,
@@ -374,7 +376,7 @@ class BrokerServer:
             *stray_families(self._storage.strays),
             *log_families(self._plane),
             *transaction_families(self._plane, self._publisher.broker_config),
-            *self._share.families(),
+            *await self._share.families(),
             *self._metadata.families(),
             *(() if self._remote is None else self._remote.families()),
         ]

@@ -19,7 +19,7 @@ from ottla.broker.metadata.core.image import MetadataImage, PartitionRegistratio
 from ottla.broker.share.core.acknowledgement import Acknowledgement
 from ottla.broker.share.core.partition import FetchedBatch, ShareSettings
 from ottla.broker.share.core.sessions import ShareKey
-from ottla.broker.share.runtime import LedSharePartition, SharePartitions, WriteOutcome
+from ottla.broker.share.runtime import LedSharePartition, SharePartitions
 from ottla.broker.share.settings import ShareGroupSettings
 from ottla.errors import ErrorCode
 from tests.kit.fakes import FakePartition
@@ -28,6 +28,22 @@ TOPIC = uuid.UUID(int=7)
 KEY = ShareKey("g", TOPIC, 0)
 SETTINGS = ShareGroupSettings(ShareSettings(record_lock_duration_ms=3_600_000))
 ACCEPT = (1,)
+
+
+class WriteOutcome:
+    """The future result of a state write."""
+
+    def __init__(self) -> None:
+        self._settled = trio.Event()
+        self._error = ErrorCode.NONE
+
+    def settle(self, error: ErrorCode) -> None:
+        self._error = error
+        self._settled.set()
+
+    async def wait(self) -> ErrorCode:
+        await self._settled.wait()
+        return self._error
 
 
 class World:
@@ -92,6 +108,9 @@ class World:
         result = read_share_group_state.ReadStateResult(topic_id=TOPIC, partitions=(found,))
         return read_share_group_state.ReadShareGroupStateResponse(results=(result,))
 
+    def local_writer(self, key: ShareKey) -> None:
+        return None
+
     async def write_share_group_state(self, request: write_share_group_state.WriteShareGroupStateRequest) -> Any:
         self.writes.append(request.topics[0].partitions[0])
         self.batches += tuple(
@@ -127,7 +146,8 @@ class World:
     def accept(self, led: LedSharePartition, offset: int) -> WriteOutcome:
         number = led.machine.acknowledge("m", [Acknowledgement(offset, offset, ACCEPT)], now_ms())
         assert number is not None
-        outcome = led.outcome(number)
+        outcome = WriteOutcome()
+        led.awaited.setdefault(number, []).append(outcome.settle)
         self.partitions.write(led)
         return outcome
 

@@ -17,7 +17,7 @@ from ottla.broker.share.core.partition import (
     ShareSettings,
     StateWrite,
 )
-from ottla.broker.share.core.records import RecordState
+from ottla.broker.share.core.records import DELIVERY_COUNT_MAX, RecordState, Run
 from ottla.errors import ErrorCode, KafkaError
 
 SETTINGS = ShareSettings(record_lock_duration_ms=100, delivery_count_limit=5, partition_max_record_locks=10)
@@ -35,9 +35,11 @@ class Coordinator:
         added = (StateBatch(b.first_offset, b.last_offset, b.state, b.delivery_count) for b in write.batches)
         self.batches = combine((*self.batches, *added), self.start_offset)
 
+    def kept(self) -> list[PersistedBatch]:
+        return [PersistedBatch(b[0], b[1], RecordState(b[2]), b[3]) for b in self.batches]
+
     def load(self) -> SharePartition:
-        kept = [PersistedBatch(b[0], b[1], RecordState(b[2]), b[3]) for b in self.batches]
-        return SharePartition(SETTINGS, self.start_offset, kept)
+        return SharePartition(SETTINGS, self.start_offset, self.kept())
 
 
 def acquire(machine: SharePartition, offsets: Iterable[int], *, now_ms: int = 0) -> list[int]:
@@ -94,19 +96,93 @@ def test_a_new_start_offset_is_written_to_the_coordinator() -> None:
     assert write(machine).start_offset == 7
 
 
-def test_one_long_held_record_does_not_cause_unbounded_state_after_it() -> None:
+def settle(machine: SharePartition, coordinator: Coordinator, now_ms: int = 0) -> list[Run]:
+    """Persist the pending changes, and return the discarded runs."""
+    found = write(machine)
+    coordinator.keep(found)
+    return machine.on_written(found, is_kept=True, now_ms=now_ms)
+
+
+def test_one_long_held_record_blocks_no_others_and_their_state_merges() -> None:
+    coordinator = Coordinator()
+    machine = coordinator.load()
+    log = [at for at in range(1000) if at % 7 != 3]
+    accepted: set[int] = set()
+    retried: set[int] = set()
+    while found := acquire(machine, log):
+        assert len(found) <= SETTINGS.partition_max_record_locks
+        for at in filter(None, found):
+            is_retried = at % 5 == 0 and at not in retried
+            (retried if is_retried else accepted).add(at)
+            kind = AcknowledgeType.RELEASE if is_retried else (AcknowledgeType.ACCEPT, AcknowledgeType.REJECT)[at % 2]
+            say(machine, kind, at, at)
+        settle(machine, coordinator)
+    assert accepted == set(log[1:])
+    assert len(list(machine.runs())) == 2
+    assert coordinator.batches == ((1, 999, RecordState.ARCHIVED, DELIVERY_COUNT_MAX),)
+    assert acquire(coordinator.load(), log) == [0]
+
+
+def test_unfinished_records_are_limited_and_a_new_leader_delivers_them_all() -> None:
+    coordinator = Coordinator()
+    machine = coordinator.load()
+    assert acquire(machine, range(100)) == list(range(10))
+    say(machine, AcknowledgeType.ACCEPT, 9, 9)
+    settle(machine, coordinator)
+    assert (acquire(machine, range(100)), machine.next_fetch_offset()) == ([10], None)
+    machine = coordinator.load()
+    machine.settings = SETTINGS._replace(partition_max_record_locks=2)
+    assert acquire(machine, range(100)) == list(range(9))
+
+
+def test_the_count_of_completed_records_fits_32_bits() -> None:
     machine = Coordinator().load()
-    acquired: list[int] = []
-    while found := acquire(machine, range(100)):
-        acquired += found
-        for at in found:
-            if at:
-                say(machine, AcknowledgeType.ACCEPT if at % 2 else AcknowledgeType.REJECT, at, at)
-        machine.on_written(write(machine), is_kept=True, now_ms=0)
-    assert acquired == list(range(10)), "as many as may be locked"
-    say(machine, AcknowledgeType.ACCEPT, 0, 0)
-    machine.on_written(write(machine), is_kept=True, now_ms=0)
-    assert acquire(machine, range(100)) == list(range(10, 20))
+    assert acquire(machine, [0, 2**32]) == [0, 2**32]
+    assert write(machine).delivery_complete_count == 2**31 - 1
+
+
+@pytest.mark.parametrize("end", ["release", "expiry", "closed session", "new leader"])
+def test_a_redelivery_waits_for_its_backoff(end: str) -> None:
+    settings = SETTINGS._replace(retry_backoff_ms=1_000, retry_backoff_max_ms=5_000)
+    coordinator = Coordinator()
+    machine, now_ms = SharePartition(settings, 0), 0
+    for wait_ms in (1_000, 2_000, 4_000, 5_000):
+        assert acquire(machine, [0], now_ms=now_ms) == [0]
+        now_ms += settings.record_lock_duration_ms
+        if end == "expiry":
+            machine.on_tick(now_ms)
+        elif end == "closed session":
+            machine.release("m")
+        else:
+            say(machine, AcknowledgeType.RELEASE, 0, 0)
+        settle(machine, coordinator, now_ms)
+        if end == "new leader":
+            machine = SharePartition(settings, 0, coordinator.kept(), now_ms=now_ms)
+        machine.on_tick(now_ms + wait_ms)
+        assert acquire(machine, [0]) == []
+        deadline_ms = machine.next_deadline_ms()
+        assert deadline_ms is not None
+        assert deadline_ms <= now_ms + wait_ms * 1.2 + 1
+        machine.on_tick(now_ms := deadline_ms)
+    assert acquire(machine, [0]) == [0]
+
+
+def test_backoffs_have_jitter_and_block_no_new_record() -> None:
+    machine = SharePartition(SETTINGS._replace(retry_backoff_ms=10_000), 0)
+    for at in range(9):
+        assert acquire(machine, range(at + 1)) == [at]
+        say(machine, AcknowledgeType.RELEASE, at, at)
+        settle(machine, Coordinator())
+    assert len({run.deadline_ms for run in machine.runs()}) > 5
+
+
+def test_only_records_without_a_dead_letter_count_as_discarded() -> None:
+    machine = SharePartition(SETTINGS._replace(delivery_count_limit=1), 0)
+    acquire(machine, range(4))
+    for at, kind in enumerate(AcknowledgeType):
+        if kind is not AcknowledgeType.RENEW:
+            say(machine, kind, at, at)
+    assert [(run.first_offset, run.is_rejected) for run in settle(machine, Coordinator())] == [(2, False), (3, True)]
 
 
 def test_a_very_large_batch_is_acquired_in_parts() -> None:
@@ -148,7 +224,7 @@ def test_a_record_with_a_renewed_lock_may_be_acknowledged_again() -> None:
     machine.acknowledge("m", (renewed, Acknowledgement(2, 3, (AcknowledgeType.RELEASE, AcknowledgeType.ACCEPT))), 9)
     machine.on_written(write(machine), is_kept=True, now_ms=9)
     states = {at: run.state for run in machine.runs() for at in range(run.first_offset, run.last_offset + 1)}
-    acquired, available, acknowledged = RecordState.ACQUIRED, RecordState.AVAILABLE, RecordState.ACKNOWLEDGED
+    acquired, available, acknowledged = RecordState.ACQUIRED, RecordState.AVAILABLE, RecordState.ARCHIVED
     assert states == {0: acquired, 1: acquired, 2: available, 3: acknowledged, 4: acquired}
     deadlines = {run.deadline_ms - SETTINGS.record_lock_duration_ms for run in machine.runs() if run.last_offset < 2}
     assert deadlines == {9}
@@ -218,7 +294,7 @@ def test_individual_acknowledgements_of_thousands_of_records() -> None:
     said = write(machine)
     assert len(said.batches) == count * 3 // 4
     machine.on_written(said, is_kept=True, now_ms=7)
-    states = [RecordState.AVAILABLE, RecordState.ACKNOWLEDGED, RecordState.ACQUIRED, RecordState.ARCHIVED]
+    states = [RecordState.AVAILABLE, RecordState.ARCHIVED, RecordState.ACQUIRED, RecordState.ARCHIVED]
     assert [run.state for run in machine.runs()] == states * (count // 4)
 
 

@@ -12,6 +12,8 @@ import trio
 import trio.testing
 
 from ottla.broker.clock import now_ms
+from ottla.broker.network.pending_reply import result_of
+from ottla.broker.share import fetches
 from ottla.broker.share.core.acknowledgement import Acknowledgement, AcknowledgeType
 from ottla.broker.share.core.sessions import SessionKey, ShareKey, ShareSession
 from ottla.broker.share.fetches import Fetched, FetchParams, ShareFetches
@@ -167,7 +169,7 @@ def test_the_result_of_an_acknowledgement_is_reported_however_late() -> None:
 
         def acknowledge(offset: int) -> Any:
             said = {AT: [Acknowledgement(offset, offset, accept)]}
-            return member.fetches.begin_acknowledging(MEMBER, said, may_renew=False)
+            return member.fetches.acknowledge(MEMBER, said, may_renew=False)
 
         world.write_error = ErrorCode.COORDINATOR_NOT_AVAILABLE
         begun = acknowledge(5)
@@ -176,11 +178,11 @@ def test_the_result_of_an_acknowledgement_is_reported_however_late() -> None:
             later = acknowledge(6)
         await trio.testing.wait_all_tasks_blocked()
         world.write_error = ErrorCode.NONE
-        found = await member.fetches.finish_acknowledging(begun)
+        found = await result_of(begun.result())
         error = found[AT]
         assert error is not None
         assert error.code is ErrorCode.COORDINATOR_NOT_AVAILABLE
-        assert (await member.fetches.finish_acknowledging(later))[AT] is not None
+        assert (await result_of(later.result()))[AT] is not None
         assert member.counters.acknowledgements == 201
 
     run(test)
@@ -317,13 +319,13 @@ def test_a_disconnect_during_a_fetch_read_leaks_no_memory() -> None:
 
 def test_a_fetch_visits_no_quiet_partition_and_is_woken_by_any(monkeypatch: pytest.MonkeyPatch) -> None:
     visited: list[int] = []
-    next_offset = ShareFetches._next_offset
+    next_range = fetches._next_range
 
-    def counted(fetches: ShareFetches, led: Any, settings: Any) -> int | None:
+    def counted(led: Any, settings: Any) -> tuple[int, int] | None:
         visited.append(led.key.partition)
-        return next_offset(fetches, led, settings)
+        return next_range(led, settings)
 
-    monkeypatch.setattr(ShareFetches, "_next_offset", counted)
+    monkeypatch.setattr(fetches, "_next_range", counted)
 
     async def fetched_after(member: Member, event: Any) -> set[int]:
         found: dict[Any, Fetched] = {}

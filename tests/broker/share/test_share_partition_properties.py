@@ -102,10 +102,9 @@ class SharePartitions(RuleBasedStateMachine):
     )
     def fetch(self, member: str, max_records: int, batch_size: int, is_limit_strict: bool, batches_read: int) -> None:
         offset = self.machine.next_fetch_offset()
-        fresh_end = self.machine.start_offset + SETTINGS.partition_max_record_locks
         if offset is None:
-            assert self.machine.end_offset >= fresh_end
-            assert not any(run.is_free and not run.is_fresh for run in self.machine.runs())
+            assert self.unfinished() >= SETTINGS.partition_max_record_locks
+            assert not any(run.is_free for run in self.machine.runs())
             return
         found = [batch for batch in self.batches if batch.last_offset >= offset][:batches_read]
         acquired = self.machine.acquire(
@@ -118,14 +117,13 @@ class SharePartitions(RuleBasedStateMachine):
             now_ms=self.now_ms,
         )
         taken = [(at, count) for first, last, count in acquired for at in range(first, last + 1)]
-        readable = {at for b in found if not b.is_aborted for at in range(b.base_offset, b.last_offset + 1)}
+        readable = {at for b in found if not b.is_skipped for at in range(b.base_offset, b.last_offset + 1)}
         for at, count in taken:
             assert at in readable, "only what was read, and was not aborted, is given out"
             assert at not in self.held, "nobody else has it"
             assert at not in self.deciding, "and nothing is being decided about it"
             assert at not in self.final, "what is done with never comes again"
             assert count == self.counts.get(at, 0) + 1 <= SETTINGS.delivery_count_limit
-            assert at in self.counts or at < fresh_end + BATCH_MAX - 1, "only so far ahead of what is not done with"
             self.counts[at] = count
             self.held[at] = Held(member, self.now_ms + SETTINGS.record_lock_duration_ms)
         assert [at for at, _ in taken] == sorted({at for at, _ in taken})
@@ -205,6 +203,8 @@ class SharePartitions(RuleBasedStateMachine):
         if write is not None:
             assert self.under_way is None
             self.under_way = write
+            done = [run for run in self.machine.runs() if run.ends_by(write.number)]
+            assert write.delivery_complete_count == sum(r.size for r in done if r.first_offset >= write.start_offset)
         elif self.under_way is None:
             assert not self.deciding
 
@@ -249,10 +249,19 @@ class SharePartitions(RuleBasedStateMachine):
             at: run.delivery_count
             for run in self.machine.runs()
             for at in range(run.first_offset, run.last_offset + 1)
-            if run.delivery_count
+            if run.delivery_count and not run.state.is_final
         }
 
     # Invariants
+
+    def unfinished(self) -> int:
+        return sum(run.size for run in self.machine.runs() if not run.state.is_final)
+
+    @invariant()
+    def the_state_is_bounded(self) -> None:
+        if hasattr(self, "machine"):
+            assert self.unfinished() < SETTINGS.partition_max_record_locks + BATCH_MAX
+            assert len(list(self.machine.runs())) <= 2 * self.unfinished() + 1
 
     @invariant()
     def runs_are_as_the_model_says(self) -> None:

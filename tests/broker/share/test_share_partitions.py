@@ -104,15 +104,15 @@ def test_a_fenced_state_is_read_again() -> None:
     async def test(world: World) -> None:
         led = await world.load()
         world.acquire(led, 2)
-        waiting = trio.Event()
-        led.group.add_waiting(waiting, [led.at], needs_min_bytes=False)
+        woken: list[ErrorCode | None] = []
+        world.partitions.on_woken = lambda led: woken.append(led.error)
         led.watch()
         assert world.native.watchers == 1
         world.write_error = ErrorCode.FENCED_STATE_EPOCH
         first = world.accept(led, 5)
         world.accept(led, 6)
         assert await first.wait() is ErrorCode.FENCED_STATE_EPOCH
-        assert waiting.is_set(), "who waits for records looks again"
+        assert ErrorCode.FENCED_STATE_EPOCH in woken, "who waits for records looks again"
         assert world.native.watchers == 0
         assert world.partitions.get(KEY) is None
         assert await world.load() is not led
@@ -163,7 +163,7 @@ def test_state_for_records_that_the_log_lost_is_truncated() -> None:
         assert (write.start_offset, write.delivery_complete_count, write.leader_epoch) == (4, 2, 3)
         assert [(run.first_offset, run.last_offset, run.state) for run in led.machine.runs()] == [
             (4, 5, RecordState.AVAILABLE),
-            (6, 7, RecordState.ACKNOWLEDGED),
+            (6, 7, RecordState.ARCHIVED),
         ]
 
     run(test)

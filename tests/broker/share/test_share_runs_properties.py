@@ -1,4 +1,4 @@
-"""Applying changes to runs in bulk equals applying them one by one."""
+"""Runs and their indexes agree with the state of each offset."""
 
 from __future__ import annotations
 
@@ -32,10 +32,6 @@ def ascending_ranges(draw: st.DrawFn) -> list[tuple[int, int]]:
     return list(zip(edges[::2], edges[1::2], strict=False))
 
 
-def copied(runs: Runs) -> Runs:
-    return Runs(runs.start_offset, list(runs))
-
-
 @given(runs_of_states(), ascending_ranges())
 def test_within_matches_between_for_each_range(runs: Runs, ranges: Sequence[tuple[int, int]]) -> None:
     found = runs.within((first, last, number) for number, (first, last) in enumerate(ranges))
@@ -44,13 +40,22 @@ def test_within_matches_between_for_each_range(runs: Runs, ranges: Sequence[tupl
 
 
 @given(runs_of_states(), ascending_ranges(), st.data())
-def test_put_all_matches_repeated_put(runs: Runs, ranges: Sequence[tuple[int, int]], data: st.DataObject) -> None:
-    new = [Run(first, last, data.draw(states)) for first, last in ranges]
-    one_by_one = copied(runs)
-    for run in new:
-        one_by_one.put(run)
-    runs.put_all(new)
-    assert list(runs) == list(one_by_one)
+def test_runs_match_their_offsets(runs: Runs, ranges: Sequence[tuple[int, int]], data: st.DataObject) -> None:
+    def by_offset() -> dict[int, Run]:
+        return {at: run.cut(at, at) for run in runs for at in range(run.first_offset, run.last_offset + 1)}
+
+    expected = by_offset()
+    for first, last in ranges:
+        run = Run(first, last, data.draw(states), deadline_ms=data.draw(st.integers(0, 1)))
+        runs.put(run)
+        expected |= {at: run.cut(at, at) for at in range(first, last + 1)}
+    runs.forget_before(data.draw(st.integers(START, START + SIZE)))
+    expected = {at: run for at, run in expected.items() if at >= runs.start_offset}
+    assert by_offset() == expected
+    assert all(before[2:] != after[2:] for before, after in pairwise(runs))
+    assert runs.counts == [sum(run.state is state for run in expected.values()) for state in RecordState]
+    for at in expected:
+        assert runs.next_free(at) == next((run for run in runs if run.is_free and run.last_offset >= at), None)
 
 
 @given(st.lists(st.integers(0, 4), min_size=1, max_size=20), st.integers(0, 30))

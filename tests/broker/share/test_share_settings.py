@@ -10,7 +10,7 @@ from ottla.broker.share.settings import EARLIEST, LATEST, share_group_settings
 
 def test_defaults_match_kafka() -> None:
     settings = share_group_settings(BrokerConfig.load({}), {})
-    assert settings.partitions == (30_000, 5, 2_000, True, False)
+    assert settings.partitions == (30_000, 5, 2_000, True, False, 0, 300_000)
     assert (settings.committed_only, settings.start) == (False, LATEST)
 
 
@@ -23,7 +23,7 @@ def test_group_overrides_stay_within_the_broker_limits() -> None:
         "share.isolation.level": "read_committed",
     }
     settings = share_group_settings(BrokerConfig.load({}), texts)
-    assert settings.partitions == (60_000, 7, 100, False, False)
+    assert settings.partitions == (60_000, 7, 100, False, False, 0, 300_000)
     assert settings.committed_only
 
 

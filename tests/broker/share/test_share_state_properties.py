@@ -7,7 +7,7 @@ import itertools
 from hypothesis import given
 from hypothesis import strategies as st
 
-from ottla.broker.share.core.coordinator.state import StateBatch, combine
+from ottla.broker.share.core.coordinator.state import StateBatch, combine, overlay
 
 Offsets = dict[int, tuple[int, int]]
 
@@ -45,5 +45,5 @@ def test_the_most_advanced_delivery_of_each_offset_wins(given_batches: list[Stat
 def test_the_result_does_not_depend_on_the_number_of_steps(steps: list[list[StateBatch]], start_offset: int) -> None:
     so_far: tuple[StateBatch, ...] = ()
     for step in steps:
-        so_far = combine((*so_far, *step), start_offset)
+        so_far = overlay(so_far, step, start_offset)
     assert so_far == combine([batch for step in steps for batch in step], start_offset)

@@ -2,9 +2,6 @@
 
 from __future__ import annotations
 
-import uuid
-from collections.abc import Callable, Collection
-
 import trio
 
 from ottla._native import DataPlane
@@ -17,7 +14,7 @@ from ottla.broker.metadata.core.image import MetadataImage
 from ottla.broker.metadata.runtime import MetadataPublisher
 from ottla.broker.network.handlers import Handlers
 from ottla.broker.replication.leaders import PartitionLeaders
-from ottla.broker.share.routing import ShareStateRouter
+from ottla.broker.share.wiring import Share
 
 
 class Groups:
@@ -30,8 +27,7 @@ class Groups:
         *,
         request_batch: RequestBatch,
         leaders: PartitionLeaders,
-        share_states: ShareStateRouter,
-        on_share_states_moved: Callable[[str, Collection[uuid.UUID]], None],
+        share: Share,
     ) -> None:
         def image() -> MetadataImage:
             return metadata.image
@@ -46,7 +42,12 @@ class Groups:
             request_batch=request_batch,
         )
         self._share_groups = ShareGroups(
-            leaders, self.coordinator, share_states, image=image, on_moved=on_share_states_moved
+            leaders,
+            self.coordinator,
+            share.states,
+            share.deliveries,
+            image=image,
+            on_moved=share.partitions.evict_topics,
         )
         register_group_apis(handlers, plane, metadata, self.coordinator, self._share_groups)
 

@@ -19,9 +19,10 @@ from ottla.broker.metadata.core.features import SHARE_VERSION_FEATURE
 from ottla.broker.metadata.core.held_records import AccessControlEntryRecord
 from ottla.broker.metadata.runtime import MetadataPublisher
 from ottla.broker.network.context import RequestContext
+from ottla.broker.network.pending_reply import PendingReply, chained, finished, result_of
 from ottla.broker.share.core.acknowledgement import Acknowledgement
-from ottla.broker.share.core.sessions import FINAL_EPOCH, INITIAL_EPOCH, SessionKey, TopicPartition
-from ottla.broker.share.fetches import Acknowledgements, Fetched, FetchParams, ShareFetches
+from ottla.broker.share.core.sessions import FINAL_EPOCH, INITIAL_EPOCH, SessionKey, ShareSession, TopicPartition
+from ottla.broker.share.fetches import Acknowledgements, Acknowledging, Fetched, FetchParams, ShareFetches
 from ottla.broker.share.runtime import SharePartitions
 from ottla.errors import ErrorCode, KafkaError
 
@@ -30,6 +31,8 @@ UNKNOWN_PARTITIONS_MAX: Final = 1_000
 BATCH_OPTIMIZED, RECORD_LIMIT = 0, 1
 """The acquire modes, which determine whether `max_records` is a strict limit (KIP-1206)."""
 
+Errors = dict[TopicPartition, KafkaError | None]
+
 
 @dataclass(slots=True)
 class ShareFetchApi:
@@ -37,57 +40,98 @@ class ShareFetchApi:
     share_fetches: ShareFetches
     share_partitions: SharePartitions
 
-    async def handle_share_fetch(self, context: RequestContext, request: ShareFetchRequest) -> ShareFetchResponse:
-        fetches = self.share_fetches
+    def handle_share_fetch(self, context: RequestContext, request: ShareFetchRequest) -> Any:
+        """Serve a fetch, without a task if it continues a session whose partitions are loaded."""
+        fetches, added = self.share_fetches, _partitions(request.topics)
         try:
-            key = self._session_key(request)
-            wanted = self._wanted(context, request)
-            acknowledged = _acknowledgements(request.topics)
-            session = fetches.sessions.fetch(
-                key,
-                request.share_session_epoch,
-                connection_id=context.connection.session_id,
-                owner=context.connection.principal,
-                wanted=_partitions(request.topics),
-                forgotten=((topic.topic_id, i) for topic in request.forgotten_topics_data for i in topic.partitions),
-                acknowledges=bool(acknowledged),
-                partitions_max=UNKNOWN_PARTITIONS_MAX + self.share_partitions.partition_count,
-            )
+            key, wanted = self._session_key(request), self._wanted(context, request)
+            is_continued = context.is_immediate and request.share_session_epoch > INITIAL_EPOCH
+            if not (is_continued and fetches.is_loaded(key, wanted.access, added)):
+                return self._fetch_in_task(context, request, key, wanted)
+            session, begun = self._begin(context, request, key, added)
         except KafkaError as error:
             return ShareFetchResponse(error_code=error.code, error_message=error.message)
-        begun = fetches.begin_acknowledging(key, acknowledged, may_renew=request.is_renew_ack)
+
+        def respond(found: dict[TopicPartition, Fetched]) -> ShareFetchResponse | PendingReply:
+            return finished(begun.result, lambda get: self._fetch_response(key, found, get()))
+
+        found = fetches.fetch_loaded(key, session, wanted) if wanted.max_bytes > 0 < wanted.max_records else {}
+        return chained(found, respond) if isinstance(found, PendingReply) else respond(found)
+
+    async def _fetch_in_task(
+        self, context: RequestContext, request: ShareFetchRequest, key: SessionKey, wanted: FetchParams
+    ) -> ShareFetchResponse:
+        try:
+            session, begun = self._begin(context, request, key, _partitions(request.topics))
+        except KafkaError as error:
+            return ShareFetchResponse(error_code=error.code, error_message=error.message)
+        epoch = request.share_session_epoch
         found: dict[TopicPartition, Fetched] = {}
-        if request.share_session_epoch == FINAL_EPOCH:
-            await fetches.finish_acknowledging(begun)
-            await fetches.end_session(key, session)
-        elif wanted.max_bytes > 0 and wanted.max_records != 0:
-            if request.share_session_epoch == INITIAL_EPOCH:
+        if epoch != FINAL_EPOCH and wanted.max_bytes > 0 and wanted.max_records != 0:
+            if epoch == INITIAL_EPOCH:
                 found = {at: Fetched() for at in session.partitions}
             if wanted.max_records > 0:
-                found |= await fetches.fetch(key, session, wanted)
-        for at, error_of in (await fetches.finish_acknowledging(begun)).items():
-            found.setdefault(at, Fetched()).acknowledge_error = error_of
+                found |= await self.share_fetches.fetch(key, session, wanted)
+        errors = await result_of(begun.result())
+        if epoch == FINAL_EPOCH:
+            await self.share_fetches.end_session(key, session)
+        return self._fetch_response(key, found, errors)
+
+    def _begin(
+        self, context: RequestContext, request: ShareFetchRequest, key: SessionKey, added: list[TopicPartition]
+    ) -> tuple[ShareSession, Acknowledging]:
+        """Apply a fetch to its session, and apply its acknowledgements. May raise `KafkaError`."""
+        acknowledged = _acknowledgements(request.topics)
+        session = self.share_fetches.sessions.fetch(
+            key,
+            request.share_session_epoch,
+            connection_id=context.connection.session_id,
+            owner=context.connection.principal,
+            wanted=added,
+            forgotten=((topic.topic_id, i) for topic in request.forgotten_topics_data for i in topic.partitions),
+            acknowledges=bool(acknowledged),
+            partitions_max=UNKNOWN_PARTITIONS_MAX + self.share_partitions.partition_count,
+        )
+        return session, self.share_fetches.acknowledge(key, acknowledged, may_renew=request.is_renew_ack)
+
+    def _fetch_response(
+        self, key: SessionKey, found: dict[TopicPartition, Fetched], errors: Errors
+    ) -> ShareFetchResponse:
+        for at, error in errors.items():
+            found.setdefault(at, Fetched()).acknowledge_error = error
         return ShareFetchResponse(
-            acquisition_lock_timeout_ms=fetches.settings_of(key.group_id).partitions.record_lock_duration_ms,
+            acquisition_lock_timeout_ms=self.share_fetches.settings_of(key.group_id).partitions.record_lock_duration_ms,
             responses=tuple(
                 share_fetch.ShareFetchableTopicResponse(topic_id=topic_id, partitions=tuple(rows))
                 for topic_id, rows in _by_topic((at, _partition_response(at, one)) for at, one in found.items())
             ),
         )
 
-    async def handle_share_acknowledge(
-        self, context: RequestContext, request: ShareAcknowledgeRequest
-    ) -> ShareAcknowledgeResponse:
-        fetches = self.share_fetches
+    def handle_share_acknowledge(self, context: RequestContext, request: ShareAcknowledgeRequest) -> Any:
+        """Serve acknowledgements, without a task unless they close the session."""
+        if request.share_session_epoch == FINAL_EPOCH:
+            return self._close_in_task(request)
         try:
-            key = self._session_key(request)
-            session = fetches.sessions.acknowledge(key, request.share_session_epoch)
+            key, _, begun = self._acknowledge(request)
         except KafkaError as error:
             return ShareAcknowledgeResponse(error_code=error.code, error_message=error.message)
-        begun = fetches.begin_acknowledging(key, _acknowledgements(request.topics), may_renew=request.is_renew_ack)
-        found = await fetches.finish_acknowledging(begun)
-        if request.share_session_epoch == FINAL_EPOCH:
-            await fetches.end_session(key, session)
+        return finished(begun.result, lambda get: self._acknowledge_response(key, get()))
+
+    async def _close_in_task(self, request: ShareAcknowledgeRequest) -> ShareAcknowledgeResponse:
+        try:
+            key, session, begun = self._acknowledge(request)
+        except KafkaError as error:
+            return ShareAcknowledgeResponse(error_code=error.code, error_message=error.message)
+        errors = await result_of(begun.result())
+        await self.share_fetches.end_session(key, session)
+        return self._acknowledge_response(key, errors)
+
+    def _acknowledge(self, request: ShareAcknowledgeRequest) -> tuple[SessionKey, ShareSession, Acknowledging]:
+        fetches, key = self.share_fetches, self._session_key(request)
+        session = fetches.sessions.acknowledge(key, request.share_session_epoch)
+        return key, session, fetches.acknowledge(key, _acknowledgements(request.topics), may_renew=request.is_renew_ack)
+
+    def _acknowledge_response(self, key: SessionKey, errors: Errors) -> ShareAcknowledgeResponse:
         rows = (
             (
                 at,
@@ -97,10 +141,10 @@ class ShareFetchApi:
                     error_message=None if error is None else error.message,
                 ),
             )
-            for at, error in found.items()
+            for at, error in errors.items()
         )
         return ShareAcknowledgeResponse(
-            acquisition_lock_timeout_ms=fetches.settings_of(key.group_id).partitions.record_lock_duration_ms,
+            acquisition_lock_timeout_ms=self.share_fetches.settings_of(key.group_id).partitions.record_lock_duration_ms,
             responses=tuple(
                 share_acknowledge.ShareAcknowledgeTopicResponse(topic_id=topic_id, partitions=tuple(of_topic))
                 for topic_id, of_topic in _by_topic(rows)

@@ -154,6 +154,9 @@ class ShareCoordinator:
         """Return the leader of a state topic partition, or -1 if it has none."""
         return self.topic.leader_of(partition)
 
+    def has_topic(self) -> bool:
+        return SHARE_GROUP_STATE in self._image().topic_ids
+
     async def ensure_topic(self) -> None:
         """Create `__share_group_state` unless it exists. On failure, raise `KafkaError` (COORDINATOR_NOT_AVAILABLE)."""
         config = self._config

@@ -29,7 +29,7 @@ from ottla.broker.replication.leaders import PartitionLeaders
 from ottla.broker.share.core.dead_letters import Content, DeadLetter, Source
 from ottla.broker.share.core.records import Run
 from ottla.broker.share.metrics import ShareCounters
-from ottla.broker.share.settings import ShareSettingsTable
+from ottla.broker.share.settings import ShareGroupSettings, ShareSettingsTable
 from ottla.broker.storage.reads import through_bucket
 from ottla.broker.threads import in_thread
 from ottla.errors import ErrorCode, KafkaError
@@ -92,49 +92,43 @@ class DeadLetters:
         """
         source = Source(led.topic, led.key.partition, led.key.group_id)
         runs: list[Run] = []
-        reason, delays_s = "", backoff(RETRY_MIN_S, RETRY_MAX_S)
+        delays_s = backoff(RETRY_MIN_S, RETRY_MAX_S)
         while led.error is None:
             # Failed runs are retried even if the log start offset has moved past them.
             runs = runs or _first(led.machine.dead_letters())
             if not runs:
                 return
-            changed = self._changed
+            changed, settings = self._changed, self._settings.of(source.group_id)
             try:
-                written = await self._write(led, source, runs)
+                written = await self._write(led, source, runs, settings) if settings.dead_letter_topic else runs
             except (KafkaError, OSError) as error:
                 self._counters.dead_letter_failures += 1
-                if str(error) != reason:
-                    reason = str(error)
+                if str(error) != led.dead_letter_error:
+                    reason = led.dead_letter_error = str(error)
                     held = sum(run.size for run in led.machine.dead_letters())
                     log.warning("dead_letters_not_written", **source._asdict(), held_records=held, reason=reason)
                 with trio.move_on_after(next(delays_s)):
                     await changed.wait()
                 continue
-            if reason:
+            if led.dead_letter_error:
                 log.info("dead_letter_writes_resumed", **source._asdict())
-            led.machine.on_dead_letters(written)
+            led.dead_letter_error, delays_s = "", backoff(RETRY_MIN_S, RETRY_MAX_S)
+            led.machine.on_dead_letters(written, are_written=bool(settings.dead_letter_topic))
             on_done()
-            runs, reason, delays_s = (
-                _after(runs, sum(run.size for run in written)),
-                "",
-                backoff(RETRY_MIN_S, RETRY_MAX_S),
-            )
+            runs = _after(runs, sum(run.size for run in written))
 
-    async def _write(self, led: LedSharePartition, source: Source, runs: Sequence[Run]) -> Sequence[Run]:
+    async def _write(
+        self, led: LedSharePartition, source: Source, runs: Sequence[Run], settings: ShareGroupSettings
+    ) -> Sequence[Run]:
         """Write the first dead letters of some runs, and return which. May raise `KafkaError` or OSError."""
-        settings = self._settings.of(source.group_id)
-        if not settings.dead_letter_topic:
-            log.info("dead_letters_skipped", **source._asdict(), records=sum(run.size for run in runs))
-            return runs
         topic = await self._topic(settings.dead_letter_topic, led.may_create)
         index = source.target(len(topic.partitions))
         contents: dict[int, Content] = {}
-        if settings.copies_dead_letters:
+        if settings.copies_dead_letters or settings.copies_headers:
             contents, count = await through_bucket(partial(in_thread, partial(_contents, led.native, runs)))
             runs = _first(runs, count)
-        now = wall_ms()
-        letters = [letter for run in runs for letter in source.letters(run, contents, wall_ms=now)]
-        await self._append(topic.name, index, letters)
+        letters = [letter for run in runs for letter in source.letters(run, contents)]
+        await self._append(topic.name, index, letters, settings)
         self._counters.dead_letters += len(letters)
         return runs
 
@@ -169,25 +163,29 @@ class DeadLetters:
         log.info("topic_created", topic=name)
         return topic
 
-    async def _append(self, topic: str, index: int, letters: Sequence[DeadLetter]) -> None:
+    async def _append(
+        self, topic: str, index: int, letters: Sequence[DeadLetter], settings: ShareGroupSettings
+    ) -> None:
         """Commit dead letters, splitting the batch if it is too large. May raise `KafkaError`.
 
-        A dead letter that is too large by itself is written without the record's key and value.
+        A dead letter that is too large by itself is written without the record's key, value and headers.
         """
+        copies = {"copies_record": settings.copies_dead_letters, "copies_headers": settings.copies_headers}
+        now = wall_ms()
         try:
-            await self._leaders.produce(topic, index, build_batch(letters))
+            await self._leaders.produce(topic, index, build_batch([one.record(now, **copies) for one in letters]))
         except KafkaError as error:
             if error.code not in _DIVISIBLE:
                 raise
-            key, value, timestamp_ms, headers = letters[0]
+            headers, content = letters[0]
             if half := len(letters) // 2:
-                await self._append(topic, index, letters[:half])
-                await self._append(topic, index, letters[half:])
-            elif key is None and value is None:
+                await self._append(topic, index, letters[:half], settings)
+                await self._append(topic, index, letters[half:], settings)
+            elif content is None:
                 raise
             else:
                 log.warning("dead_letter_without_content", topic=topic, reason=str(error), headers=dict(headers))
-                await self._append(topic, index, [(None, None, timestamp_ms, headers)])
+                await self._append(topic, index, [DeadLetter(headers, None)], settings)
 
 
 def _first(runs: Sequence[Run], count: int = LETTERS_MAX) -> list[Run]:
@@ -213,7 +211,7 @@ def _after(runs: Sequence[Run], count: int) -> list[Run]:
 
 
 def _contents(native: Partition, runs: Sequence[Run]) -> tuple[dict[int, Content], int]:
-    """Read the keys and values of the records still in the log. Blocking. May raise `KafkaError` or OSError.
+    """Read the contents of the records still in the log. Blocking. May raise `KafkaError` or OSError.
 
     Also returns the number of records that this covers, which is lower than that of `runs` at `CONTENT_BYTES_MAX`.
     """
@@ -222,13 +220,13 @@ def _contents(native: Partition, runs: Sequence[Run]) -> tuple[dict[int, Content
     for run in runs:
         at = max(run.first_offset, native.offsets().log_start_offset)
         while at <= run.last_offset:
-            data, batches = native.read_batches(at, max_bytes=READ_BYTES)
+            data, batches = native.read_batches(at, max_bytes=READ_BYTES if at < run.last_offset else 1)
             if not batches:
                 break
             fetched = FetchedRecords("", 0, data, at, [], ahead_bytes=0)
             while (records := fetched.take(1)) and (record := records[0]).offset <= run.last_offset:
-                key, value = found[record.offset] = record.key, record.value
-                left_bytes -= len(key or b"") + len(value or b"")
+                key, value, headers = found[record.offset] = record.key, record.value, record.headers
+                left_bytes -= len(key or b"") + len(value or b"") + sum(len(n) + len(v or b"") for n, v in headers)
                 if left_bytes <= 0:
                     return found, count + record.offset - run.first_offset + 1
             at = batches[-1][1] + 1

@@ -1,37 +1,39 @@
 """Serves ShareFetch and ShareAcknowledge: sessions, acknowledgements and long polling (KIP-932).
 
-Record batches are read in a thread and copied unchanged into the response; acquisition works on offsets only. Only one
-fetch reads a share partition at a time, because concurrent fetches would read the same records.
+A fetch is a chain of callbacks. It needs a task only to load share partitions, and for a read that may block. Only one
+fetch at a time waits for such a read of a share partition, because concurrent fetches would read the same records. New
+records go to the waiting fetches in order of arrival, and wake no more of them than get some.
 
 Source: Kafka's `KafkaApis.handleShareFetchRequest`, `DelayedShareFetch`.
 """
 
 from __future__ import annotations
 
+import math
 import uuid
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
 from typing import Final
 
 import trio
-from msgspec import Struct, field
+from msgspec import Struct
 
-from ottla.broker.clock import now_ms
+from ottla.broker.clock import now_ms, trio_time
+from ottla.broker.network.pending_reply import PendingReply, raise_error, result_of
 from ottla.broker.network.time_slices import pause
 from ottla.broker.share.core.acknowledgement import Acknowledgement, check_acknowledgements
-from ottla.broker.share.core.partition import Acquired, FetchedBatch
+from ottla.broker.share.core.partition import Acquired
 from ottla.broker.share.core.sessions import SessionKey, ShareKey, ShareSession, ShareSessions, TopicPartition
 from ottla.broker.share.metrics import ShareCounters
-from ottla.broker.share.runtime import LedSharePartition, SharePartitions, WriteOutcome
+from ottla.broker.share.reads import Chunk, Read, ShareReads
+from ottla.broker.share.runtime import LedSharePartition, SharePartitions
 from ottla.broker.share.settings import ShareGroupSettings, ShareSettingsTable
-from ottla.broker.storage.reads import through_bucket
-from ottla.broker.threads import in_thread
 from ottla.errors import ErrorCode, KafkaError, code_of
 
-DOWNLOAD_WAIT_S: Final = 5.0
-"""How long a fetch waits for records in the bucket. Their download continues for the next fetch."""
-READ_BYTES: Final = 1 << 20
-"""Read size per partition, unless `min_bytes` is larger. A member acquires only a limited number of records."""
+INLINE_READS_MAX: Final = 64
+"""After this many reads on the event loop, a fetch reads in a thread, which lets other work run."""
+EXPIRY_MS: Final = 5
+"""Minimum time between checks for fetches that have waited long enough, because each check scans them all."""
 
 Acknowledgements = Mapping[TopicPartition, Sequence[Acknowledgement]]
 
@@ -65,11 +67,52 @@ class Fetched(Struct):
     records: bytes = b""
 
 
-class _Acknowledging(Struct):
+class Acknowledging:
     """Applied acknowledgements, and the state writes that they wait for."""
 
-    waiting: dict[TopicPartition, WriteOutcome] = field(default_factory=dict)
-    errors: dict[TopicPartition, KafkaError | None] = field(default_factory=dict)
+    __slots__ = ("_reply", "_waiting", "errors")
+
+    def __init__(self) -> None:
+        self.errors: dict[TopicPartition, KafkaError | None] = {}
+        self._waiting = 0
+        self._reply: PendingReply | None = None
+
+    def await_write(self, led: LedSharePartition, number: int) -> None:
+        self._waiting += 1
+        led.awaited.setdefault(number, []).append(partial(self._on_written, led.at))
+
+    def _on_written(self, at: TopicPartition, error: ErrorCode) -> None:
+        if error is not ErrorCode.NONE:
+            self.errors[at] = KafkaError(error)
+        self._waiting -= 1
+        if not self._waiting and self._reply is not None:
+            self._reply.complete(lambda: self.errors)
+
+    def result(self) -> dict[TopicPartition, KafkaError | None] | PendingReply:
+        """Return the error of each partition, which is pending until all writes have succeeded or failed."""
+        if not self._waiting:
+            return self.errors
+        self._reply = PendingReply(partial(setattr, self, "_reply", None))
+        return self._reply
+
+
+class _Fetch(Struct, eq=False):
+    """A fetch in progress. In each round it visits its active share partitions, and then responds or waits."""
+
+    key: SessionKey
+    session: ShareSession
+    wanted: FetchParams
+    deadline_ms: int
+    found: dict[TopicPartition, Fetched]
+    bytes_left: int
+    records_left: int
+    settings: ShareGroupSettings
+    unvisited: list[LedSharePartition] = []
+    """The rest of this round, in reverse order."""
+    may_wait: bool = False
+    reply: PendingReply | None = None
+    """Set once the fetch cannot respond immediately."""
+    is_over: bool = False
 
 
 class ShareFetches:
@@ -93,13 +136,19 @@ class ShareFetches:
         """
         self._partitions = partitions
         self._settings = settings
-        self._disk_threads = disk_threads
+        self._reads = ShareReads(disk_threads)
         self._fetch_bytes_max = fetch_bytes_max
         self._counters = counters
         self.sessions = ShareSessions(sessions_max)
         self.sessions.on_displaced = self._on_ended
         partitions.has_readers = self.sessions.has_group
         partitions.on_evicted = self.sessions.on_evicted
+        partitions.on_woken = self._offer
+        self._waiting: dict[str, dict[_Fetch, None]] = {}
+        """The waiting fetches of each group, oldest first."""
+        self._timer: trio.CancelScope | None = None
+        """The sleep of the task that ends their waits, which runs only while there are some."""
+        self._timer_ms = math.inf
 
     def settings_of(self, group_id: str) -> ShareGroupSettings:
         return self._settings.of(group_id)
@@ -111,27 +160,24 @@ class ShareFetches:
         if self.sessions.get(key) is not session:
             return  # the client has disconnected meanwhile, and may have opened a new session
         self.sessions.end(key)
-        for outcome in self._release(key):
-            await outcome.wait()
-        self._retire(key.group_id)
+        await result_of(self._on_ended(key).result())
 
     def on_connection_closed(self, connection_id: int) -> None:
         """Close the sessions of a connection and release their members' records."""
         for key in self.sessions.on_connection_closed(connection_id):
             self._on_ended(key)
 
-    def _on_ended(self, key: SessionKey) -> None:
-        self._release(key)
-        self._retire(key.group_id)
-
-    def _release(self, key: SessionKey) -> list[WriteOutcome]:
-        outcomes = []
-        for led in self._partitions.of_group(key.group_id):
-            number = led.machine.release(key.member_id)
-            if number is not None:
-                outcomes.append(led.outcome(number))
-                self._partitions.write(led)
-        return outcomes
+    def _on_ended(self, key: SessionKey) -> Acknowledging:
+        released = Acknowledging()
+        with self._partitions.request_batch:
+            for fetch in [fetch for fetch in self._waiting.get(key.group_id, ()) if fetch.key == key]:
+                self._resume(fetch)
+            for led in self._partitions.of_group(key.group_id):
+                if (number := led.machine.release(key.member_id)) is not None:
+                    released.await_write(led, number)
+                    self._partitions.write(led)
+            self._retire(key.group_id)
+        return released
 
     def _retire(self, group_id: str) -> None:
         if not self.sessions.has_group(group_id):
@@ -139,25 +185,27 @@ class ShareFetches:
 
     # Acknowledgements
 
-    def begin_acknowledging(
-        self, key: SessionKey, acknowledgements: Acknowledgements, *, may_renew: bool
-    ) -> _Acknowledging:
-        """Apply acknowledgements. `finish_acknowledging` waits until they are persisted."""
+    def acknowledge(self, key: SessionKey, acknowledgements: Acknowledgements, *, may_renew: bool) -> Acknowledging:
+        """Apply acknowledgements, and start persisting them."""
         self._counters.acknowledgements += bool(acknowledgements)
-        found = _Acknowledging()
+        found = Acknowledging()
         for at, batches in acknowledgements.items():
             try:
-                outcome = self._acknowledge(key, at, batches, may_renew=may_renew)
                 found.errors[at] = None
-                if outcome is not None:
-                    found.waiting[at] = outcome
+                self._acknowledge(key, at, batches, found, may_renew=may_renew)
             except KafkaError as error:
                 found.errors[at] = error
         return found
 
     def _acknowledge(
-        self, key: SessionKey, at: TopicPartition, batches: Sequence[Acknowledgement], *, may_renew: bool
-    ) -> WriteOutcome | None:
+        self,
+        key: SessionKey,
+        at: TopicPartition,
+        batches: Sequence[Acknowledgement],
+        found: Acknowledging,
+        *,
+        may_renew: bool,
+    ) -> None:
         check_acknowledgements(batches, may_renew=may_renew)
         share_key = ShareKey(key.group_id, _known(at[0]), at[1])
         self._partitions.find(share_key)
@@ -171,101 +219,41 @@ class ShareFetches:
         for batch in batches:
             for kind, count in batch.counts(start):
                 self._counters.acknowledged_records[kind] += count
-        outcome = None if number is None else led.outcome(number)
+        if number is not None:
+            found.await_write(led, number)
         self._partitions.arm_lock_timer(led)
         self._partitions.write(led)
-        return outcome
 
-    async def finish_acknowledging(self, begun: _Acknowledging) -> dict[TopicPartition, KafkaError | None]:
-        """Wait until all acknowledgements are persisted or have failed. Return the error of each partition."""
-        found = dict(begun.errors)
-        for at, outcome in begun.waiting.items():
-            error = await outcome.wait()
-            if error is not ErrorCode.NONE:
-                found[at] = KafkaError(error)
-        return found
+    # Loading
 
-    # Records
+    def is_loaded(self, key: SessionKey, access: object, added: Iterable[TopicPartition]) -> bool:
+        """Return whether a fetch that adds these partitions to an open session can use `fetch_loaded`."""
+        session = self.sessions.get(key)
+        if session is None or session.unchecked or session.checked_for != (self.settings_of(key.group_id), access):
+            return False
+        return all(at in session.partitions for at in added)
 
     async def fetch(self, key: SessionKey, session: ShareSession, wanted: FetchParams) -> dict[TopicPartition, Fetched]:
-        """Acquire records from a session's partitions, waiting up to `max_wait_ms` for them.
-
-        The result omits partitions that have neither records nor an error.
-        """
-        if not session.partitions:
-            return {}
-        deadline = trio.current_time() + max(0, wanted.max_wait_ms) / 1000
-        settings = self.settings_of(key.group_id)
+        """Like `fetch_loaded`, but first load the share partitions, and also reload those that are evicted."""
+        deadline_ms = now_ms() + wanted.max_wait_ms
         found: dict[TopicPartition, Fetched] = {}
         try:
             while True:
-                are_all_loaded = await self._load(key, session, settings, wanted, found)
-                if self.sessions.get(key) is not session:
-                    return found  # the session was closed or replaced, so it must not acquire records
-                led = self._readable(key, session, settings, wanted, found)
-                may_wait = trio.current_time() < deadline and not found
-                if await self._acquire(key, session, settings, wanted, led, found, may_wait=may_wait):
+                await self._load(key, session, wanted, found)
+                await result_of(self._begin(key, session, wanted, deadline_ms, found))
+                if found or not session.unchecked or self.sessions.get(key) is not session:
                     return found
-                if not are_all_loaded:
-                    continue
-                if not may_wait:
-                    return found
-                await self._wait(key, session, settings, wanted, deadline)
-                settings = self.settings_of(key.group_id)
         finally:
-            # This fetch may have consumed a wakeup without acquiring all available records.
-            for one in self._active(key, session):
-                self._wake_next(one, self.settings_of(key.group_id))
             self._retire(key.group_id)
 
-    def _active(self, key: SessionKey, session: ShareSession) -> list[LedSharePartition]:
-        """Return the session's share partitions that may have records to acquire, in the order to serve them."""
-        active = self._partitions.group(key.group_id).active
-        among = active if len(active) <= len(session.partitions) else filter(active.__contains__, session.partitions)
-        return [active[at] for at in session.rotated(among)]
-
-    def _readable(
-        self,
-        key: SessionKey,
-        session: ShareSession,
-        settings: ShareGroupSettings,
-        wanted: FetchParams,
-        found: dict[TopicPartition, Fetched],
-    ) -> list[LedSharePartition]:
-        """Return the active share partitions that the client may read, and add an error for each of the others."""
-        readable = []
-        for one in self._active(key, session):
-            if not wanted.may_read(one.at[0]):
-                found[one.at] = Fetched(error=KafkaError(ErrorCode.TOPIC_AUTHORIZATION_FAILED))
-            elif one.at not in found:
-                one.machine.settings, one.may_create = settings.partitions, wanted.may_create
-                readable.append(one)
-        return readable
-
-    def _wake_next(self, led: LedSharePartition, settings: ShareGroupSettings) -> None:
-        """Wake another fetch if records are still available. Otherwise the share partition becomes quiet."""
-        if led.is_being_read or led.error is not None:
-            return
-        if self._next_offset(led, settings) is None:
-            led.watch()
-            if self._next_offset(led, settings) is None:  # records that arrived before `watch` trigger no wakeup
-                led.group.active.pop(led.at, None)
-                return
-        led.wake()
-
     async def _load(
-        self,
-        key: SessionKey,
-        session: ShareSession,
-        settings: ShareGroupSettings,
-        wanted: FetchParams,
-        found: dict[TopicPartition, Fetched],
-    ) -> bool:
+        self, key: SessionKey, session: ShareSession, wanted: FetchParams, found: dict[TopicPartition, Fetched]
+    ) -> None:
         """Authorize, load and activate the unchecked share partitions of a session.
 
-        Return False early if a newly loaded partition has records. As in Kafka, those do not wait for other partitions
-        to load.
+        Return early if a newly loaded partition has records. As in Kafka, those do not wait for other partitions.
         """
+        settings = self.settings_of(key.group_id)
         if session.checked_for != (settings, wanted.access):
             session.unchecked.update(session.partitions)
         session.checked_for = settings, wanted.access
@@ -281,135 +269,234 @@ class ShareFetches:
                 session.unchecked.discard(at)
                 one.machine.settings = settings.partitions
                 one.activate()
-                if is_new and self._next_offset(one, settings) is not None:
-                    return False
+                if is_new and _next_range(one, settings) is not None:
+                    return
             except (KafkaError, OSError) as error:
                 found[at] = Fetched(error=_as_kafka_error(error))
-        return True
 
-    async def _acquire(
+    # Acquiring
+
+    def fetch_loaded(
+        self, key: SessionKey, session: ShareSession, wanted: FetchParams
+    ) -> dict[TopicPartition, Fetched] | PendingReply:
+        """Acquire records from a session's partitions, waiting up to `max_wait_ms` for them.
+
+        The result omits partitions that have neither records nor an error. An eviction ends the wait.
+        """
+        return self._begin(key, session, wanted, now_ms() + wanted.max_wait_ms, {})
+
+    def _begin(
         self,
         key: SessionKey,
         session: ShareSession,
-        settings: ShareGroupSettings,
         wanted: FetchParams,
-        led: Iterable[LedSharePartition],
+        deadline_ms: int,
         found: dict[TopicPartition, Fetched],
-        *,
-        may_wait: bool,
-    ) -> bool:
-        """Acquire available records. Return False if there is no result, or the fetch should wait for `min_bytes`."""
-        if may_wait and wanted.min_bytes > 1 and self._available(led, settings) < wanted.min_bytes:
-            return False
-        bytes_left = min(wanted.max_bytes, self._fetch_bytes_max())
-        records_left = wanted.max_records
-        for one in led:
-            if records_left <= 0 or bytes_left <= 0:
-                break
-            at = one.at
-            try:
-                fetched = await self._acquire_of(key, session, settings, wanted, one, bytes_left, records_left)
-                self._wake_next(one, settings)
-            except (KafkaError, OSError) as error:
-                found[at] = Fetched(error=_as_kafka_error(error))
-                continue
-            if fetched.acquired:
-                found[at] = fetched
-                bytes_left -= len(fetched.records)
-                records_left -= sum(one.size for one in fetched.acquired)
-        return bool(found)
+    ) -> dict[TopicPartition, Fetched] | PendingReply:
+        bytes_left, settings = min(wanted.max_bytes, self._fetch_bytes_max()), self.settings_of(key.group_id)
+        fetch = _Fetch(key, session, wanted, deadline_ms, found, bytes_left, wanted.max_records, settings)
+        with self._partitions.request_batch:
+            self._begin_round(fetch)
+        if fetch.is_over:
+            return found
+        fetch.reply = PendingReply(partial(self._cancel, fetch))
+        return fetch.reply
 
-    async def _acquire_of(
-        self,
-        key: SessionKey,
-        session: ShareSession,
-        settings: ShareGroupSettings,
-        wanted: FetchParams,
-        led: LedSharePartition,
-        bytes_left: int,
-        records_left: int,
-    ) -> Fetched:
-        """Acquire records of one partition."""
-        bytes_wanted = min(bytes_left, max(READ_BYTES, wanted.min_bytes))
-        while not led.is_being_read and led.error is None:
-            offset = self._next_offset(led, settings)
-            if offset is None:
-                break
-            end = _visible_end(led, settings)
-            try:
-                data, batches = await self._read(led, offset, bytes_wanted, settings)
-            except KafkaError as error:
-                if error.code is ErrorCode.OFFSET_OUT_OF_RANGE and offset < led.native.offsets().log_start_offset:
-                    continue  # the log start offset has advanced meanwhile
-                raise
-            # During the read, the session may have closed or the share partition may have been unloaded.
-            if led.error is not None or self.sessions.get(key) is not session:
-                break
-            if not batches:
-                led.machine.pass_over(offset, end)
-                continue
-            acquired = led.machine.acquire(
-                key.member_id,
-                offset,
-                [FetchedBatch(base, last, is_aborted) for base, last, _, is_aborted in batches],
-                max_records=records_left,
-                batch_size=wanted.batch_size,
-                is_limit_strict=wanted.is_limit_strict,
-                now_ms=now_ms(),
-            )
-            self._partitions.arm_lock_timer(led)
-            if acquired:
-                self._counters.acquired_records += sum(one.size for one in acquired)
-                return Fetched(acquired=acquired, records=_slice(data, batches, acquired))
-        return Fetched()
+    def _active(self, fetch: _Fetch) -> list[LedSharePartition]:
+        """Return the session's share partitions that may have records to acquire, in the order to serve them."""
+        active, session = self._partitions.group(fetch.key.group_id).active, fetch.session
+        among = active if len(active) <= len(session.partitions) else filter(active.__contains__, session.partitions)
+        return [active[at] for at in session.rotated(among)] if active else []
 
-    async def _read(
-        self, led: LedSharePartition, offset: int, bytes_max: int, settings: ShareGroupSettings
-    ) -> tuple[bytes, list[tuple[int, int, int, bool]]]:
-        led.is_being_read = True
+    def _has_min_bytes(self, fetch: _Fetch) -> bool:
+        if fetch.wanted.min_bytes <= 1:
+            return True
+        settings, available = self.settings_of(fetch.key.group_id), 0
+        for led in self._active(fetch):
+            if (offsets := _next_range(led, settings)) is not None:
+                available += led.native.bytes_available(offsets[0], committed_only=settings.committed_only)
+        return available >= fetch.wanted.min_bytes
+
+    def _begin_round(self, fetch: _Fetch) -> None:
+        wanted, found = fetch.wanted, fetch.found
+        for led in reversed(self._active(fetch)):
+            if not wanted.may_read(led.at[0]):
+                found[led.at] = Fetched(error=KafkaError(ErrorCode.TOPIC_AUTHORIZATION_FAILED))
+            elif led.at not in found:
+                led.machine.settings, led.may_create = fetch.settings.partitions, wanted.may_create
+                fetch.unvisited.append(led)
+        fetch.may_wait = not found and now_ms() < fetch.deadline_ms
+        if fetch.may_wait and not self._has_min_bytes(fetch):
+            while fetch.unvisited:
+                self._partitions.wake(fetch.unvisited.pop())  # so that it is watched
+        self._proceed(fetch)
+
+    def _proceed(self, fetch: _Fetch) -> None:
+        """Visit the rest of the round's share partitions, and then respond or wait. Call it in a request batch."""
+        session, reads = fetch.session, 0
+        # A fetch whose session was closed or replaced must not acquire records.
+        is_open = self.sessions.get(fetch.key) is session
+        while is_open and fetch.unvisited and fetch.records_left > 0 and fetch.bytes_left > 0:
+            led = fetch.unvisited[-1]
+            offsets = None if led.at in fetch.found or led.is_being_read else _next_range(led, fetch.settings)
+            if offsets is None:
+                self._partitions.wake(fetch.unvisited.pop())  # so that it becomes quiet
+                continue
+            strict = fetch.wanted.is_limit_strict
+            read = Read(offsets[0], fetch.records_left, offsets[1], fetch.settings.committed_only, strict)
+            reads += 1
+            if reads > INLINE_READS_MAX or (chunk := self._reads.read_nowait(led, read)) is None:
+                led.is_being_read = True
+                self._partitions.start_soon(self._read_and_proceed, fetch, led, read)
+                return
+            self._acquire(fetch, led, read, chunk)
+        is_complete = is_open and bool(session.partitions) and not session.unchecked
+        if fetch.may_wait and is_complete and not fetch.found:
+            self._waiting.setdefault(fetch.key.group_id, {})[fetch] = None
+            self._arm(fetch.deadline_ms)
+            return
+        fetch.is_over = True
+        if not is_open:
+            self._retire(fetch.key.group_id)
+        if fetch.reply is not None:
+            fetch.reply.complete(lambda: fetch.found)
+
+    async def _read_and_proceed(self, fetch: _Fetch, led: LedSharePartition, read: Read) -> None:
+        chunk = None
         try:
-            read = partial(led.native.read_batches, offset, max_bytes=bytes_max, committed_only=settings.committed_only)
-            threads = self._disk_threads[led.native.log_dir]
-            return await through_bucket(partial(in_thread, read, limiter=threads), wait_s=DOWNLOAD_WAIT_S)
+            chunk = await self._reads.read(led, read, min_bytes=min(fetch.bytes_left, fetch.wanted.min_bytes))
+        except (KafkaError, OSError) as error:
+            # If the log start offset has advanced meanwhile, the fetch continues from there.
+            is_out_of_range = code_of(error) is ErrorCode.OFFSET_OUT_OF_RANGE
+            if not is_out_of_range or read.offset >= led.native.offsets().log_start_offset:
+                fetch.found[led.at] = Fetched(error=_as_kafka_error(error))
+        except Exception as error:
+            self._fail(fetch, error)
         finally:
             led.is_being_read = False
+        with self._partitions.request_batch:
+            self._partitions.wake(led)
+            if fetch.is_over:
+                self._retire(fetch.key.group_id)
+                return
+            try:
+                # During the read, the session may have closed or the share partition may have been evicted.
+                if chunk is not None and led.error is None and self.sessions.get(fetch.key) is fetch.session:
+                    self._acquire(fetch, led, read, chunk)
+                self._proceed(fetch)
+            except Exception as error:
+                self._fail(fetch, error)
 
-    def _next_offset(self, led: LedSharePartition, settings: ShareGroupSettings) -> int | None:
-        """Return the first offset that can be acquired, or None."""
-        led.machine.forget_before(led.native.offsets().log_start_offset)
-        offset = led.machine.next_fetch_offset()
-        return None if offset is None or offset >= _visible_end(led, settings) else offset
+    def _acquire(self, fetch: _Fetch, led: LedSharePartition, read: Read, chunk: Chunk) -> None:
+        if not chunk.batches:
+            led.machine.pass_over(read.offset, read.end_offset)
+        elif acquired := led.machine.acquire(
+            fetch.key.member_id,
+            read.offset,
+            chunk.within(read.offset, fetch.bytes_left),
+            max_records=read.count,
+            batch_size=fetch.wanted.batch_size,
+            is_limit_strict=read.is_strict,
+            now_ms=now_ms(),
+        ):
+            records, count = chunk.records(acquired), sum(one.size for one in acquired)
+            fetch.found[led.at] = Fetched(acquired=acquired, records=records)
+            fetch.bytes_left -= len(records)
+            fetch.records_left -= count
+            self._counters.acquired_records += count
+            self._partitions.arm_lock_timer(led)
+        self._partitions.write(led)
+        self._partitions.wake(led)
 
-    def _available(self, led: Iterable[LedSharePartition], settings: ShareGroupSettings) -> int:
-        offsets = ((one, self._next_offset(one, settings)) for one in led)
-        return sum(
-            one.native.bytes_available(offset, committed_only=settings.committed_only)
-            for one, offset in offsets
-            if offset is not None
-        )
+    # Waiting
 
-    async def _wait(
-        self, key: SessionKey, session: ShareSession, settings: ShareGroupSettings, wanted: FetchParams, deadline: float
-    ) -> None:
-        """Wait until records may be available or the deadline passes."""
-        event, group, led = trio.Event(), self._partitions.group(key.group_id), self._active(key, session)
-        if wanted.min_bytes > 1:
-            for one in led:
-                if self._next_offset(one, settings) is None:
-                    self._wake_next(one, settings)  # `_acquire` has skipped it, so it would never become quiet
-        for one in led:
-            one.watch()
-        # Check first: records that arrived, and evictions that happened, before this point trigger no wakeup.
-        available_bytes = self._available([one for one in led if not one.is_being_read], settings)
-        if session.unchecked or available_bytes >= max(1, wanted.min_bytes):
-            await trio.lowlevel.checkpoint()
-            return
-        group.add_waiting(event, session.partitions, needs_min_bytes=wanted.min_bytes > 1)
-        try:
-            with trio.move_on_at(deadline):
-                await event.wait()
-        finally:
-            group.remove_waiting(event)
+    def _offer(self, led: LedSharePartition) -> None:
+        """Resume waiting fetches while a share partition has records for them. Without any, it becomes quiet."""
+        group_id, settings = led.key.group_id, self.settings_of(led.key.group_id)
+        led.machine.settings = settings.partitions
+        while led.error is None and not led.is_being_read:
+            waiting = self._waiting.get(group_id, ())
+            has_records = _next_range(led, settings) is not None
+            if has_records and not waiting:
+                return
+            ready = (f for f in waiting if led.at in f.session.partitions and self._has_min_bytes(f))
+            if has_records and (fetch := next(ready, None)) is not None:
+                self._resume(fetch)
+            elif not led.is_watched:
+                led.watch()  # and check again, because records that arrived before this trigger no notification
+            else:
+                if not has_records:
+                    led.group.active.pop(led.at, None)
+                break
+        self._reads.trim(led)
+        if led.error is not None:
+            for fetch in [fetch for fetch in self._waiting.get(group_id, ()) if led.at in fetch.session.partitions]:
+                self._resume(fetch)
+
+    def _resume(self, fetch: _Fetch) -> None:
+        """Begin another round of a fetch, if it is still waiting. Call it in a request batch."""
+        if self._stop_waiting(fetch):
+            try:
+                fetch.settings = self.settings_of(fetch.key.group_id)
+                self._begin_round(fetch)
+            except Exception as error:
+                self._fail(fetch, error)
+
+    def _fail(self, fetch: _Fetch, error: Exception) -> None:
+        """Pass a bug on to the request's handler. It does not affect other fetches."""
+        reply = None if fetch.is_over else fetch.reply
+        self._cancel(fetch)
+        if reply is not None:
+            reply.complete(partial(raise_error, error))
+
+    def _cancel(self, fetch: _Fetch) -> None:
+        fetch.is_over = True
+        self._stop_waiting(fetch)
+
+    def _stop_waiting(self, fetch: _Fetch) -> bool:
+        waiting = self._waiting.get(fetch.key.group_id)
+        if waiting is None or fetch not in waiting:
+            return False
+        del waiting[fetch]
+        if not waiting:
+            del self._waiting[fetch.key.group_id]
+        return True
+
+    def _arm(self, deadline_ms: int) -> None:
+        if deadline_ms < self._timer_ms:
+            self._timer_ms = deadline_ms
+            if self._timer is None:
+                self._timer = trio.CancelScope()
+                self._partitions.start_soon(self._expire)
+            self._timer.deadline = trio_time(deadline_ms)
+
+    async def _expire(self) -> None:
+        """Resume the fetches whose time is up, until none is waiting."""
+        while self._timer is not None:
+            with self._timer:
+                await trio.sleep_forever()
+            self._timer, now = trio.CancelScope(), now_ms()
+            with self._partitions.request_batch:
+                for fetch in [f for waiting in self._waiting.values() for f in waiting if f.deadline_ms <= now]:
+                    self._resume(fetch)
+            self._timer_ms = math.inf
+            if self._waiting:
+                earliest_ms = min(fetch.deadline_ms for waiting in self._waiting.values() for fetch in waiting)
+                self._arm(max(earliest_ms, now + EXPIRY_MS))
+            else:
+                self._timer = None
+
+
+def _next_range(led: LedSharePartition, settings: ShareGroupSettings) -> tuple[int, int] | None:
+    """Return the first offset that can be acquired and the end of the visible records, or None if there is none."""
+    if led.error is not None:
+        return None
+    offsets, machine = led.native.offsets(), led.machine
+    if offsets.log_start_offset > machine.start_offset:
+        machine.forget_before(offsets.log_start_offset)
+    offset = machine.next_fetch_offset()
+    end = offsets.last_stable_offset if settings.committed_only else offsets.high_watermark
+    return None if offset is None or offset >= end else (offset, end)
 
 
 def _as_kafka_error(error: KafkaError | OSError) -> KafkaError:
@@ -420,16 +507,3 @@ def _known(topic_id: uuid.UUID | None) -> uuid.UUID:
     if topic_id is None:
         raise KafkaError(ErrorCode.UNKNOWN_TOPIC_ID)
     return topic_id
-
-
-def _visible_end(led: LedSharePartition, settings: ShareGroupSettings) -> int:
-    offsets = led.native.offsets()
-    return offsets.last_stable_offset if settings.committed_only else offsets.high_watermark
-
-
-def _slice(data: bytes, batches: Sequence[tuple[int, int, int, bool]], acquired: Sequence[Acquired]) -> bytes:
-    """Return the batches from the first to the last acquired record."""
-    first, last = acquired[0].first_offset, acquired[-1].last_offset
-    start = next(position for _, last_offset, position, _ in batches if last_offset >= first)
-    end = next((position for base_offset, _, position, _ in batches if base_offset > last), len(data))
-    return data[start:end] if (start, end) != (0, len(data)) else data

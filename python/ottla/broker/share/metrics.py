@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 
 from msgspec import Struct, field
 
+from ottla._protocol.messages.read_share_group_state_summary import ShareDeliveries
 from ottla.broker.observability.metrics import Family
 from ottla.broker.share.core.acknowledgement import AcknowledgeType
+from ottla.broker.share.core.sessions import ShareKey
 
 
 class ShareCounters(Struct):
@@ -23,7 +25,27 @@ class ShareCounters(Struct):
     dead_letter_failures: int = 0
 
 
-def share_families(counters: ShareCounters, *, sessions: int, partitions: int, held_records: int) -> Iterator[Family]:
+def delivery_families(reports: Iterable[tuple[str, ShareKey, ShareDeliveries]]) -> list[Family]:
+    """Return the metrics of single share partitions, each given with the name of its topic."""
+    records = Family(
+        "ottla_share_unfinished_records", "gauge", "Records that a share group has not finished, by state."
+    )
+    age = Family("ottla_share_oldest_unfinished_seconds", "gauge", "Age of a share group's first unfinished record.")
+    discarded = Family(
+        "ottla_share_partition_discarded_records_total", "counter", "Records that a share group has discarded."
+    )
+    for topic, key, report in reports:
+        labels = {"group": key.group_id, "topic": topic, "partition": str(key.partition)}
+        for state in ("waiting", "acquired", "in_backoff", "awaiting_dead_letter"):
+            records.add(getattr(report, state), labels | {"state": state})
+        age.add(max(0, report.oldest_age_ms) / 1000, labels)
+        discarded.add(report.discarded, labels)
+    return [records, age, discarded]
+
+
+def share_families(
+    counters: ShareCounters, *, sessions: int, partitions: int, held_records: int, discarded_records: int
+) -> Iterator[Family]:
     yield Family("ottla_share_sessions", "gauge", "Share sessions (KIP-932).").add(sessions)
     yield Family("ottla_share_partitions", "gauge", "Partitions that share groups read from, in memory.").add(
         partitions
@@ -47,3 +69,6 @@ def share_families(counters: ShareCounters, *, sessions: int, partitions: int, h
     yield Family(
         "ottla_share_held_records", "gauge", "Undeliverable records whose dead letters are not written yet."
     ).add(held_records)
+    yield Family(
+        "ottla_share_discarded_records_total", "counter", "Undeliverable records of groups without a dead-letter topic."
+    ).add(discarded_records)

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import uuid
 from collections import defaultdict
+from collections.abc import Callable
+from functools import lru_cache
 from typing import TYPE_CHECKING, Any, Final
 
 import trio
@@ -14,6 +16,7 @@ from ottla._protocol.codec import response_class
 from ottla._protocol.versions import ApiKey
 from ottla.broker.rpc.broker_peers import BrokerPeers
 from ottla.broker.share.core.coordinator.state import SharePartition
+from ottla.broker.share.core.sessions import ShareKey
 from ottla.errors import ErrorCode, KafkaError
 
 if TYPE_CHECKING:
@@ -33,6 +36,11 @@ _UNAVAILABLE: Final = frozenset(
 )
 
 
+@lru_cache(maxsize=1024)
+def _coordinator_key(key: SharePartition) -> str:
+    return key.coordinator_key
+
+
 class ShareStateRouter:
     """Sends each part of a request to its share coordinator, which may be the one in this broker."""
 
@@ -45,6 +53,10 @@ class ShareStateRouter:
         """See `ShareCoordinator.ensure_topic`."""
         await self._here.ensure_topic()
 
+    def has_topic(self) -> bool:
+        """Return whether `__share_group_state` exists. It is created for the first share group."""
+        return self._here.has_topic()
+
     async def initialize_share_group_state(self, request: Any) -> Any:
         return await self._route_with_retries(ApiKey.INITIALIZE_SHARE_GROUP_STATE, request)
 
@@ -53,6 +65,20 @@ class ShareStateRouter:
 
     async def write_share_group_state(self, request: Any) -> Any:
         return await self._route(ApiKey.WRITE_SHARE_GROUP_STATE, request)
+
+    def local_writer(self, key: ShareKey) -> Callable[[Any], object] | None:
+        """Return a function that writes a share partition's state without a task, if this broker coordinates it.
+
+        The function returns the partition's result or a `PendingReply` for it, and may raise `KafkaError`.
+        """
+        shared, runtime = SharePartition(*key), self._here.runtime
+        try:
+            shard = self._here.partition_for(_coordinator_key(shared))
+        except KafkaError:
+            return None
+        if not runtime.is_ready(shard):
+            return None
+        return lambda data: runtime.write_nowait(shard, lambda machine, *rest: machine.write(shared, data, *rest))
 
     async def delete_share_group_state(self, request: Any) -> Any:
         return await self._route_with_retries(ApiKey.DELETE_SHARE_GROUP_STATE, request)

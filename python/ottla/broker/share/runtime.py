@@ -1,11 +1,14 @@
 """The share partitions that this broker leads: loading, persisting and evicting their state (KIP-932).
 
-A share partition is loaded from the share coordinator on its first fetch. One task per partition persists changes, one
-write at a time, and an acknowledgement waits for the write that includes it. A fenced partition (by a newer leader, or
+A share partition is loaded from the share coordinator on its first fetch. Its changes are persisted one write at a
+time, and an acknowledgement waits for the write that includes it. A fenced partition (by a newer leader, or
 by altered offsets) is evicted, and reloaded on the next fetch.
 
 Fetches visit only the active share partitions. One becomes quiet when a fetch finds nothing to acquire in it, and
-active again through `LedSharePartition.wake`: on new records, a new log start offset, or a change of its state.
+active again through `SharePartitions.wake`: on new records, a new log start offset, or a change of its state.
+
+Writes and wakeups are deferred to the end of the request batch, so none runs inside another. They need no task if the
+share coordinator is on this broker, because a task would cost more than the rest of a job.
 
 Source: Kafka's `SharePartitionManager` and `SharePartition`.
 """
@@ -13,30 +16,39 @@ Source: Kafka's `SharePartitionManager` and `SharePartition`.
 from __future__ import annotations
 
 import uuid
-from collections.abc import Awaitable, Callable, Collection, Container, Iterable
+from collections.abc import Awaitable, Callable, Collection, Iterable
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import trio
+from msgspec import Struct
 
 from ottla._native import DataPlane, Partition
+from ottla._protocol.messages.write_share_group_state import (
+    PartitionData,
+    StateBatch,
+    WriteShareGroupStateRequest,
+    WriteStateData,
+)
+from ottla.broker.batching import RequestBatch
 from ottla.broker.clock import now_ms, trio_time, wall_ms
 from ottla.broker.metadata.core.image import MetadataImage
 from ottla.broker.metadata.runtime import Published
+from ottla.broker.network.pending_reply import Get, finished, raise_error
 from ottla.broker.observability.event_log import EventLog
 from ottla.broker.share.core.coordinator.state import NO_OFFSET
 from ottla.broker.share.core.partition import PersistedBatch, SharePartition, StateWrite
-from ottla.broker.share.core.records import RecordState
+from ottla.broker.share.core.records import RecordState, Run
 from ottla.broker.share.core.sessions import ShareKey, TopicPartition
 from ottla.broker.share.settings import EARLIEST, LATEST, ShareGroupSettings
-from ottla.broker.share.truncation import read_state
+from ottla.broker.share.truncation import peek_state, read_state
 from ottla.broker.storage.reads import through_bucket
 from ottla.broker.tasks import start_unless_stopped
 from ottla.broker.threads import in_thread
 from ottla.errors import ErrorCode, KafkaError
 
 if TYPE_CHECKING:
-    from ottla._protocol.messages.write_share_group_state import WriteShareGroupStateResponse
+    from ottla._protocol.messages.read_share_group_state import PartitionResult
     from ottla.broker.share.routing import ShareStateRouter
 
 log = EventLog("share_partitions")
@@ -44,6 +56,9 @@ log = EventLog("share_partitions")
 LATEST_TIMESTAMP: Final = -1
 TICK_S: Final = 0.02
 """Minimum time between checks for expired locks, because each check scans all share partitions that have locks."""
+DISCARD_LOG_MS: Final = 10_000
+"""Minimum time between two log lines about the discarded records of a share partition."""
+HISTORIES_MAX: Final = 10_000
 _TRANSIENT: Final = frozenset(
     {
         ErrorCode.COORDINATOR_NOT_AVAILABLE,
@@ -56,57 +71,24 @@ _TRANSIENT: Final = frozenset(
 """Transient errors of the share coordinator. Clients do not expect them as partition errors."""
 
 
-class WriteOutcome:
-    """The future result of a state write, shared by all acknowledgements that it includes."""
+class History(Struct):
+    """What a leader remembers of a share partition, also after evicting it. Times are monotonic milliseconds."""
 
-    __slots__ = ("_error", "_settled")
-
-    def __init__(self) -> None:
-        self._settled = trio.Event()
-        self._error = ErrorCode.NONE
-
-    def settle(self, error: ErrorCode) -> None:
-        self._error = error
-        self._settled.set()
-
-    async def wait(self) -> ErrorCode:
-        await self._settled.wait()
-        return self._error
+    discarded: int = 0
+    """The records that were rejected or ran out of attempts, and got no dead letter."""
+    discarded_ms: int = 0
+    logged_ms: int | None = None
+    rested_epoch: int = -1
+    """The leader epoch in which it was evicted with no backoff running, so that none has to start again."""
 
 
 class LedGroup:
-    """The loaded share partitions of one group, and the fetches that wait for them."""
+    """The loaded share partitions of one group."""
 
     def __init__(self) -> None:
         self.loaded: dict[TopicPartition, LedSharePartition] = {}
         self.active: dict[TopicPartition, LedSharePartition] = {}
         """The share partitions that may have records to acquire."""
-        self._waiting: dict[trio.Event, Container[TopicPartition]] = {}
-        """Fetches that wait for any record, oldest first, with their partitions."""
-        self._waiting_for_min_bytes: dict[trio.Event, Container[TopicPartition]] = {}
-
-    def add_waiting(self, event: trio.Event, partitions: Container[TopicPartition], *, needs_min_bytes: bool) -> None:
-        """Set `event` when there may be records to acquire in one of the partitions.
-
-        A fetch that `needs_min_bytes` may keep waiting, so all such fetches are woken. Of the others only the oldest is
-        woken, and it wakes the next when it finishes.
-        """
-        (self._waiting_for_min_bytes if needs_min_bytes else self._waiting)[event] = partitions
-
-    def remove_waiting(self, event: trio.Event) -> None:
-        self._waiting.pop(event, None)
-        self._waiting_for_min_bytes.pop(event, None)
-
-    def wake(self, at: TopicPartition, *, wakes_all: bool = False) -> None:
-        """Wake the oldest fetch of a partition, because all would find the same records, and those for `min_bytes`."""
-        for event, partitions in self._waiting_for_min_bytes.items():
-            if at in partitions:
-                event.set()
-        for event, partitions in self._waiting.items():
-            if at in partitions:
-                event.set()
-                if not wakes_all:
-                    break
 
 
 class LedSharePartition:
@@ -135,20 +117,22 @@ class LedSharePartition:
         """Whether a fetch is reading the log. A concurrent fetch would read the same records."""
         self.is_writing_dead_letters = False
         """Whether a task is writing or retrying its dead letters."""
+        self.dead_letter_error = ""
+        """Why the last write of dead letters failed, if it did."""
         self.may_create: Callable[[str], bool] = lambda _: False
         """Whether the consumer that fetched last may create a topic now. The dead-letter topic is created for it."""
         self.error: ErrorCode | None = None
         """The reason why the partition was evicted; None while it is loaded."""
-        self._outcomes: dict[int, WriteOutcome] = {}
-        """The awaited results of pending writes, by write number."""
-        self._is_watched = False
-
-    # Waiting fetches
+        self.awaited: dict[int, list[Callable[[ErrorCode], None]]] = {}
+        """The callbacks that get the results of pending writes, by write number."""
+        self.is_watched = False
+        self.is_woken = False
+        """Whether a call of `SharePartitions.on_woken` is pending."""
 
     def watch(self, is_watched: bool = True) -> None:
         """Start or stop the notifications of the high watermark. Each notification stops them."""
-        if is_watched != self._is_watched and (self.error is None or not is_watched):
-            self._is_watched = is_watched
+        if is_watched != self.is_watched and (self.error is None or not is_watched):
+            self.is_watched = is_watched
             self.native.watch(is_watched)
 
     def activate(self) -> None:
@@ -156,34 +140,9 @@ class LedSharePartition:
         if self.error is None:
             self.group.active[self.at] = self
 
-    def wake(self) -> None:
-        """Activate this share partition and wake a fetch that waits for it."""
-        self.activate()
-        self.group.wake(self.at)
-
-    # Waiting acknowledgements
-
     def is_idle(self) -> bool:
-        return not (self.machine.is_writing or self.is_being_read or self.is_writing_dead_letters)
-
-    def outcome(self, number: int) -> WriteOutcome:
-        """Return the future result of the write that the state machine has just numbered."""
-        return self._outcomes.setdefault(number, WriteOutcome())
-
-    def on_written(self, write: StateWrite, error: ErrorCode) -> None:
-        """Handle the success or failure of a state write."""
-        self.machine.on_written(write, is_kept=error is ErrorCode.NONE, now_ms=now_ms())
-        outcome = self._outcomes.pop(write.number, None)
-        if outcome is not None:
-            outcome.settle(error)
-
-    def on_evicted(self, error: ErrorCode) -> None:
-        """Mark the partition as evicted, fail its pending writes and wake its fetches."""
-        self.error = error
-        while self._outcomes:
-            self._outcomes.popitem()[1].settle(error)
-        self.watch(False)
-        self.group.wake(self.at, wakes_all=True)
+        machine = self.machine
+        return not (machine.is_writing or machine.has_changes or self.is_being_read or self.is_writing_dead_letters)
 
 
 class _Loading:
@@ -207,16 +166,21 @@ class SharePartitions:
         *,
         node_id: int,
         image: Callable[[], MetadataImage],
+        request_batch: RequestBatch | None = None,
     ) -> None:
         """Initialize with no share partitions. `image` returns the current metadata."""
         self._plane = plane
         self._states = states
         self._node_id = node_id
         self._image = image
+        self.request_batch = request_batch or RequestBatch()
+        self.discarded_records = 0
         self.has_readers: Callable[[str], bool] = lambda _group_id: True
         """Returns whether a group has a share session. Set by `ShareFetches`."""
         self.on_evicted: Callable[[ShareKey], None] = lambda _key: None
         """Called for each share partition that is evicted. Set by `ShareFetches`."""
+        self.on_woken: Callable[[LedSharePartition], None] = lambda _led: None
+        """Called when a share partition may have records to acquire, or was evicted. Set by `ShareFetches`."""
         self.write_letters: Callable[[LedSharePartition, Callable[[], None]], Awaitable[None]] | None = None
         """Writes the dead letters of a share partition, and calls back after each step."""
         self.partition_count = 0
@@ -225,7 +189,8 @@ class SharePartitions:
         self._of_partitions: dict[tuple[str, int], dict[ShareKey, LedSharePartition]] = {}
         self._groups: dict[str, LedGroup] = {}
         self._locked: dict[ShareKey, LedSharePartition] = {}
-        """The share partitions that may have a lock deadline."""
+        """The share partitions that may have a lock or backoff deadline."""
+        self._histories: dict[ShareKey, History] = {}
         self._loading: dict[ShareKey, _Loading] = {}
         self._nursery: trio.Nursery | None = None
         self._timer = trio.CancelScope()
@@ -251,7 +216,7 @@ class SharePartitions:
             self._nursery = None  # Records that are released after this point, as connections close, are not persisted.
 
     def _tick(self, now: int) -> None:
-        """Expire the acquisition locks that are due."""
+        """Expire the acquisition locks and backoffs that are due."""
         for led in list(self._locked.values()):
             deadline_ms = led.machine.next_deadline_ms()
             if deadline_ms is None:
@@ -259,8 +224,39 @@ class SharePartitions:
             elif deadline_ms <= now:
                 led.machine.on_tick(now)
                 self.write(led)
+                self.wake(led)
                 if not self.has_readers(led.key.group_id):
                     self._retire((led,))
+
+    def start_soon(self, task: Callable[..., Awaitable[object]], *arguments: Any) -> None:
+        """Start a task, unless the broker is stopping."""
+        if self._nursery is not None:
+            start_unless_stopped(self._nursery, task, *arguments)
+
+    def _defer(self, act: Callable[..., None], led: LedSharePartition, *arguments: Any) -> None:
+        """Call `act` at the end of the request batch. After a bug, only this share partition is reloaded."""
+
+        def guarded() -> None:
+            try:
+                act(led, *arguments)
+            except Exception as error:
+                log.error("share_partition_failed", group=led.key.group_id, topic=led.topic, error=error)
+                if led.error is None:
+                    self.forget((led.key,), ErrorCode.UNKNOWN_SERVER_ERROR)
+
+        with self.request_batch:
+            self.request_batch.before_end(guarded)
+
+    def wake(self, led: LedSharePartition) -> None:
+        """Activate a share partition, and offer its records to the waiting fetches."""
+        if not led.is_woken:
+            led.is_woken = True
+            self._defer(self._wake, led)
+
+    def _wake(self, led: LedSharePartition) -> None:
+        led.is_woken = False
+        led.activate()
+        self.on_woken(led)
 
     def __len__(self) -> int:
         return len(self._led)
@@ -268,6 +264,19 @@ class SharePartitions:
     def get(self, key: ShareKey) -> LedSharePartition | None:
         """Return a share partition if it is loaded."""
         return self._led.get(key)
+
+    def recent(self) -> list[ShareKey]:
+        """Return the share partitions that are loaded or have a history."""
+        return [*self._led, *self._histories]
+
+    def history(self, key: ShareKey) -> History:
+        return self._histories.get(key) or History()
+
+    def _kept_history(self, key: ShareKey) -> History:
+        history = self._histories[key] = self._histories.pop(key, None) or History()
+        if len(self._histories) > HISTORIES_MAX:
+            del self._histories[next(iter(self._histories))]
+        return history
 
     def of_group(self, group_id: str) -> list[LedSharePartition]:
         return list(self.group(group_id).loaded.values())
@@ -278,14 +287,15 @@ class SharePartitions:
 
     def on_high_watermark(self, topic: str, partition: int) -> None:
         """Wake waiting fetches, because there are new records."""
-        for led in self._of_partitions.get((topic, partition), {}).values():
+        for led in list(self._of_partitions.get((topic, partition), {}).values()):
             led.watch(False)
-            led.wake()
+            led.activate()
+            self.wake(led)
 
     def on_log_start(self, topic: str, partition: int) -> None:
         """Wake waiting fetches, because locks below the new log start offset no longer block acquisition."""
-        for led in self._of_partitions.get((topic, partition), {}).values():
-            led.wake()
+        for led in list(self._of_partitions.get((topic, partition), {}).values()):
+            self.wake(led)
 
     def on_published(self, published: Published) -> None:
         """Evict share partitions whose topic was deleted or whose leader epoch changed, and update the count."""
@@ -326,12 +336,19 @@ class SharePartitions:
             if not led.group.loaded:
                 del self._groups[key.group_id]
             self.on_evicted(key)
-            led.on_evicted(error)
+            led.error = error
+            led.watch(False)
+            while led.awaited:
+                for on_written in led.awaited.popitem()[1]:
+                    on_written(error)
+            self.wake(led)
 
     def evict_topics(self, group_id: str, topic_ids: Collection[uuid.UUID]) -> None:
         """Evict a group's share partitions in these topics, because their state was reinitialized or deleted."""
         keys = [key for key in self._known() if key.group_id == group_id and key.topic_id in topic_ids]
         self.forget(keys, ErrorCode.FENCED_STATE_EPOCH)
+        for key in [key for key in self._histories if key.group_id == group_id and key.topic_id in topic_ids]:
+            del self._histories[key]
 
     def _known(self) -> list[ShareKey]:
         """Return the keys of the share partitions that are loaded or loading."""
@@ -343,10 +360,12 @@ class SharePartitions:
 
     def _retire(self, candidates: Iterable[LedSharePartition]) -> None:
         """Evict the candidates without pending writes or locks. The others are evicted when they become idle."""
-        self.forget(
-            [led.key for led in candidates if led.is_idle() and led.machine.next_deadline_ms() is None],
-            ErrorCode.NOT_LEADER_OR_FOLLOWER,
-        )
+        idle = [led for led in candidates if led.is_idle() and led.machine.next_deadline_ms() is None]
+        for led in idle:
+            if led.error is None and led.machine.count(RecordState.AVAILABLE):
+                # Otherwise a worker that is connected only briefly would never see the end of a backoff.
+                self._kept_history(led.key).rested_epoch = led.leader_epoch
+        self.forget([led.key for led in idle if led.error is None], ErrorCode.NOT_LEADER_OR_FOLLOWER)
 
     # Loading
 
@@ -367,6 +386,8 @@ class SharePartitions:
                 found = await self._load(key, settings)
                 if not loading.is_stale:
                     self._add(found)
+                    self.history(key).rested_epoch = -1
+                    self.arm_lock_timer(found)
                     self.write(found)
                     self._begin_letters(found)
             finally:
@@ -392,6 +413,20 @@ class SharePartitions:
             if error.code is ErrorCode.INVALID_REQUEST:
                 raise KafkaError(ErrorCode.UNKNOWN_SERVER_ERROR, error.message) from None
             raise
+        machine = await self._machine(key, native, state, settings)
+        start = machine.start_offset
+        log.debug("share_partition_loaded", group=key.group_id, topic=topic, partition=key.partition, start=start)
+        return LedSharePartition(key, topic, native, machine, state_epoch=state.state_epoch, leader_epoch=leader_epoch)
+
+    async def peek(self, key: ShareKey, settings: ShareGroupSettings) -> SharePartition:
+        """Return a share partition's state without loading it. May raise `KafkaError`."""
+        if (led := self._led.get(key)) is not None:
+            return led.machine
+        return await self._machine(key, self.find(key)[1], await peek_state(self._states, key), settings)
+
+    async def _machine(
+        self, key: ShareKey, native: Partition, state: PartitionResult, settings: ShareGroupSettings
+    ) -> SharePartition:
         start = state.start_offset
         is_new = start == NO_OFFSET
         if is_new:
@@ -400,11 +435,13 @@ class SharePartitions:
             PersistedBatch(b.first_offset, b.last_offset, RecordState(b.delivery_state), b.delivery_count)
             for b in state.state_batches
         ]
+        has_rested = self.history(key).rested_epoch == native.offsets().leader_epoch
         # Persist a newly chosen start offset, unless it is the log start. Resolving it again after a reload could give
         # a later offset, and the records in between would never be delivered.
-        machine = SharePartition(settings.partitions, start, kept, is_start_new=is_new and settings.start != EARLIEST)
-        log.debug("share_partition_loaded", group=key.group_id, topic=topic, partition=key.partition, start=start)
-        return LedSharePartition(key, topic, native, machine, state_epoch=state.state_epoch, leader_epoch=leader_epoch)
+        is_start_new = is_new and settings.start != EARLIEST
+        return SharePartition(
+            settings.partitions, start, kept, is_start_new=is_start_new, now_ms=None if has_rested else now_ms()
+        )
 
     def find(self, key: ShareKey) -> tuple[str, Partition]:
         """Return the topic name and the local partition. Raise `KafkaError` as `load` does."""
@@ -424,42 +461,82 @@ class SharePartitions:
 
     def write(self, led: LedSharePartition) -> None:
         """Start persisting the pending changes of a share partition."""
-        if led.error is not None or self._nursery is None:
-            return
-        led.activate()
-        write = led.machine.next_write()
-        if write is not None:
-            start_unless_stopped(self._nursery, self._write_on, led, write)
+        if led.machine.has_changes and not led.machine.is_writing:
+            self._defer(self._write, led)
 
-    async def _write_on(self, led: LedSharePartition, write: StateWrite | None) -> None:
-        """Write until no changes are pending."""
-        while write is not None and led.error is None:
-            error = await self._write(led, write)
-            led.on_written(write, error)
-            self.arm_lock_timer(led)
-            led.wake()
-            self._begin_letters(led)
-            if error is not ErrorCode.NONE:
-                log.warning(
-                    "share_state_not_written",
-                    group=led.key.group_id,
-                    topic=led.topic,
-                    partition=led.key.partition,
-                    error=error.name,
-                )
-                if error not in _TRANSIENT and led.error is None:
-                    self.forget((led.key,), error)
-            write = led.machine.next_write()
-        if led.error is None and not self.has_readers(led.key.group_id):
+    def _write(self, led: LedSharePartition) -> None:
+        if led.error is not None or self._nursery is None or (write := led.machine.next_write()) is None:
+            return
+        data = PartitionData(
+            partition=led.key.partition,
+            state_epoch=led.state_epoch,
+            leader_epoch=led.leader_epoch,
+            start_offset=write.start_offset,
+            delivery_complete_count=write.delivery_complete_count,
+            state_batches=tuple(
+                StateBatch(first_offset=first, last_offset=last, delivery_state=state, delivery_count=count)
+                for first, last, state, count in write.batches
+            ),
+        )
+        on_written = partial(self._defer, self._on_written, led, write)
+        if (write_here := self._states.local_writer(led.key)) is not None:
+            finished(partial(write_here, data), on_written)
+        else:
+            self.start_soon(self._write_elsewhere, led.key, data, on_written)
+
+    async def _write_elsewhere(self, key: ShareKey, data: PartitionData, on_written: Callable[[Get], None]) -> None:
+        topic = WriteStateData(topic_id=key.topic_id, partitions=(data,))
+        request = WriteShareGroupStateRequest(group_id=key.group_id, topics=(topic,))
+        try:
+            response = await self._states.write_share_group_state(request)
+        except Exception as error:
+            on_written(partial(raise_error, error))
+        else:
+            on_written(lambda: response.results[0].partitions[0])
+
+    def _on_written(self, led: LedSharePartition, write: StateWrite, get: Get) -> None:
+        try:
+            error = get().error_code
+        except KafkaError as failure:
+            error = failure.code
+        if discarded := led.machine.on_written(write, is_kept=error is ErrorCode.NONE, now_ms=now_ms()):
+            self._report_discarded(led, discarded)
+        for on_written in led.awaited.pop(write.number, ()):
+            on_written(error)
+        if error is not ErrorCode.NONE:
+            log.warning("share_state_not_written", **_names(led), error=error.name)
+            if error not in _TRANSIENT and led.error is None:
+                self.forget((led.key,), error)
+        self.arm_lock_timer(led)
+        self._begin_letters(led)
+        self.write(led)
+        self.wake(led)
+        if not self.has_readers(led.key.group_id):
             self._retire((led,))
+
+    def _report_discarded(self, led: LedSharePartition, runs: list[Run]) -> None:
+        history, count, now = self._kept_history(led.key), sum(run.size for run in runs), now_ms()
+        self.discarded_records += count
+        history.discarded, history.discarded_ms = history.discarded + count, now
+        if history.logged_ms is None or now - history.logged_ms >= DISCARD_LOG_MS:
+            history.logged_ms = now
+            cause = "rejected" if runs[0].is_rejected else f"not accepted in {runs[0].delivery_count} deliveries"
+            log.warning(
+                "share_records_discarded",
+                **_names(led),
+                offset=runs[0].first_offset,
+                records=count,
+                total=history.discarded,
+                reason=f"{cause}, and the group has no errors.deadletterqueue.topic.name",
+            )
 
     def _begin_letters(self, led: LedSharePartition) -> None:
         """Start writing the pending dead letters, if there are any."""
-        if self.write_letters is None or self._nursery is None or led.is_writing_dead_letters or led.error is not None:
+        if self.write_letters is None or led.is_writing_dead_letters or led.error is not None:
             return
         if led.machine.dead_letters():
             led.is_writing_dead_letters = True
-            start_unless_stopped(self._nursery, self._write_letters, led, self.write_letters)
+            self.start_soon(self._write_letters, led, self.write_letters)
 
     async def _write_letters(
         self, led: LedSharePartition, write: Callable[[LedSharePartition, Callable[[], None]], Awaitable[None]]
@@ -479,42 +556,9 @@ class SharePartitions:
         """Return the number of records whose dead letters are pending."""
         return sum(run.size for led in self._led.values() for run in led.machine.dead_letters())
 
-    async def _write(self, led: LedSharePartition, write: StateWrite) -> ErrorCode:
-        from ottla._protocol.messages.write_share_group_state import (
-            PartitionData,
-            StateBatch,
-            WriteShareGroupStateRequest,
-            WriteStateData,
-        )
 
-        batches = tuple(
-            StateBatch(
-                first_offset=batch.first_offset,
-                last_offset=batch.last_offset,
-                delivery_state=batch.state,
-                delivery_count=batch.delivery_count,
-            )
-            for batch in write.batches
-        )
-        data = PartitionData(
-            partition=led.key.partition,
-            state_epoch=led.state_epoch,
-            leader_epoch=led.leader_epoch,
-            start_offset=write.start_offset,
-            delivery_complete_count=write.delivery_complete_count,
-            state_batches=batches,
-        )
-        topic = WriteStateData(topic_id=led.key.topic_id, partitions=(data,))
-        request = WriteShareGroupStateRequest(group_id=led.key.group_id, topics=(topic,))
-        try:
-            response: WriteShareGroupStateResponse = await self._states.write_share_group_state(request)
-        except KafkaError as error:
-            return error.code
-        except Exception as error:
-            # A bug. This share partition is reloaded, and the others are not affected.
-            log.error("share_state_write_failed", group=led.key.group_id, topic=led.topic, error=error)
-            return ErrorCode.UNKNOWN_SERVER_ERROR
-        return response.results[0].partitions[0].error_code
+def _names(led: LedSharePartition) -> dict[str, Any]:
+    return {"group": led.key.group_id, "topic": led.topic, "partition": led.key.partition}
 
 
 def _leader_epoch(image: MetadataImage, key: ShareKey) -> int | None:

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Mapping
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from ottla.broker.config import BrokerConfig
 from ottla.broker.config.dead_letters import SHARE_VERSION_MIN
-from ottla.broker.config.group import DEAD_LETTER_TOPIC
+from ottla.broker.config.group import COPY_HEADERS, DEAD_LETTER_TOPIC, GROUP_KEYS, RETRY_BACKOFF, RETRY_BACKOFF_MAX
 from ottla.broker.config.group_overrides import GROUP_RESOURCE, group_settings
 from ottla.broker.metadata.core.features import SHARE_VERSION_FEATURE
 from ottla.broker.metadata.core.image import ConfigResource, MetadataImage
@@ -51,6 +51,8 @@ class ShareGroupSettings(NamedTuple):
     """`errors.deadletterqueue.topic.name`; empty if unset, or if share.version does not support dead letters."""
     copies_dead_letters: bool = False
     """`errors.deadletterqueue.copy.record.enable`."""
+    copies_headers: bool = False
+    """`ottla.deadletterqueue.copy.headers.enable`."""
 
 
 class ShareSettingsTable:
@@ -92,12 +94,20 @@ def share_group_settings(
             **group_settings(config, _KEYS, texts),
             renew_acknowledge_enable=texts.get("share.renew.acknowledge.enable", "true").lower() == "true",
             has_dead_letters=bool(dead_letter_topic),
+            retry_backoff_ms=_value(texts, RETRY_BACKOFF),
+            retry_backoff_max_ms=_value(texts, RETRY_BACKOFF_MAX),
         ),
         committed_only=texts.get("share.isolation.level", "").lower() == "read_committed",
         start=_start(texts.get("share.auto.offset.reset", "latest")),
         dead_letter_topic=dead_letter_topic,
         copies_dead_letters=texts.get("errors.deadletterqueue.copy.record.enable", "").lower() == "true",
+        copies_headers=_value(texts, COPY_HEADERS),
     )
+
+
+def _value(texts: Mapping[str, str], name: str) -> Any:
+    key = GROUP_KEYS[name]
+    return key.parse(texts.get(name, key.default))
 
 
 def _start(text: str) -> int:

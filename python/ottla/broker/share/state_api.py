@@ -30,12 +30,14 @@ from ottla._protocol.messages.read_share_group_state_summary import (
 from ottla._protocol.messages.write_share_group_state import WriteShareGroupStateRequest, WriteShareGroupStateResponse
 from ottla.broker.network.context import RequestContext
 from ottla.broker.share.coordinator import ShareCoordinator
+from ottla.broker.share.deliveries import Deliveries
 from ottla.errors import ErrorCode
 
 
 @dataclass(slots=True)
 class ShareStateApi:
     share_coordinator: ShareCoordinator
+    deliveries: Deliveries
 
     async def handle_initialize_share_group_state(
         self, context: RequestContext, request: InitializeShareGroupStateRequest
@@ -72,6 +74,8 @@ class ShareStateApi:
     async def handle_read_share_group_state_summary(
         self, context: RequestContext, request: ReadShareGroupStateSummaryRequest
     ) -> ReadShareGroupStateSummaryResponse:
+        if request.include_deliveries:
+            return await self.deliveries.respond(request)
         return await self.share_coordinator.read_share_group_state_summary(request)
 
 

@@ -54,6 +54,14 @@ async def read_state(
     return await _read(states, key, leader_epoch)
 
 
+async def peek_state(states: ShareStateRouter, key: ShareKey) -> PartitionResult:
+    """Read a share partition's state, if it has one, and leave its leader epoch unchanged. May raise `KafkaError`."""
+    written_by, start_offset = await _summary(states, key) if states.has_topic() else (NO_EPOCH, NO_OFFSET)
+    if start_offset == NO_OFFSET:
+        return read_share_group_state.PartitionResult(partition=key.partition, start_offset=NO_OFFSET)
+    return await _read(states, key, max(written_by, 0))
+
+
 async def _truncate(
     states: ShareStateRouter,
     key: ShareKey,

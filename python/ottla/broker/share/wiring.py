@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 
 import trio
 
 from ottla._native import DataPlane
 from ottla._protocol.versions import ApiKey
+from ottla.broker.batching import RequestBatch
 from ottla.broker.metadata.channel import ControllerChannel
 from ottla.broker.metadata.core.image import MetadataImage
 from ottla.broker.metadata.runtime import MetadataPublisher, Published
@@ -17,8 +18,9 @@ from ottla.broker.replication.leaders import PartitionLeaders
 from ottla.broker.rpc.broker_peers import BrokerPeers
 from ottla.broker.share.coordinator import ShareCoordinator
 from ottla.broker.share.dead_letters import DeadLetters
+from ottla.broker.share.deliveries import Deliveries
 from ottla.broker.share.fetches import ShareFetches
-from ottla.broker.share.metrics import ShareCounters, share_families
+from ottla.broker.share.metrics import ShareCounters, delivery_families, share_families
 from ottla.broker.share.routing import ShareStateRouter
 from ottla.broker.share.runtime import SharePartitions
 from ottla.broker.share.settings import ShareSettingsTable
@@ -33,6 +35,7 @@ class Share:
         controller: ControllerChannel,
         peers: BrokerPeers,
         *,
+        request_batch: RequestBatch,
         leaders: PartitionLeaders,
         disk_threads: Sequence[trio.CapacityLimiter],
     ) -> None:
@@ -48,7 +51,9 @@ class Share:
             is_alone=lambda: controller.is_alone(metadata.image),
         )
         self.states = ShareStateRouter(self.coordinator, peers, node_id=metadata.node_id)
-        self.partitions = SharePartitions(plane, self.states, node_id=metadata.node_id, image=image)
+        self.partitions = SharePartitions(
+            plane, self.states, node_id=metadata.node_id, image=image, request_batch=request_batch
+        )
         self._counters = ShareCounters()
         self._settings = ShareSettingsTable(metadata.config, image)
         self.fetches = ShareFetches(
@@ -67,6 +72,7 @@ class Share:
             create_topics=controller.handle,
             counters=self._counters,
         )
+        self.deliveries = Deliveries(self.partitions, self._settings, peers, node_id=metadata.node_id, image=image)
         self.partitions.write_letters = self._dead_letters.write
 
         @handlers.register(ApiKey.SHARE_FETCH, ApiKey.SHARE_ACKNOWLEDGE)
@@ -85,7 +91,7 @@ class Share:
         def share_state_api() -> object:
             from ottla.broker.share.state_api import ShareStateApi
 
-            return ShareStateApi(self.coordinator)
+            return ShareStateApi(self.coordinator, self.deliveries)
 
     def on_published(self, published: Published) -> None:
         """Apply new metadata. The partitions depend on the coordinator and the settings, so those come first."""
@@ -96,6 +102,12 @@ class Share:
         await services.start(self.coordinator.run)
         await services.start(self.partitions.run)
 
-    def families(self) -> Iterator[Family]:
-        sessions, held = len(self.fetches.sessions), self.partitions.held_record_count()
-        return share_families(self._counters, sessions=sessions, partitions=len(self.partitions), held_records=held)
+    async def families(self) -> list[Family]:
+        totals = share_families(
+            self._counters,
+            sessions=len(self.fetches.sessions),
+            partitions=len(self.partitions),
+            held_records=self.partitions.held_record_count(),
+            discarded_records=self.partitions.discarded_records,
+        )
+        return [*totals, *delivery_families(await self.deliveries.exported())]

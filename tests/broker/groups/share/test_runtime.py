@@ -67,7 +67,12 @@ def test_alter_offsets_responds_only_after_the_change_is_committed() -> None:
     async def main() -> None:
         groups = Groups()
         shares = ShareGroups(
-            cast(Any, None), cast(Any, groups), cast(Any, States()), image=cast(Any, None), on_moved=lambda *_: None
+            cast(Any, None),
+            cast(Any, groups),
+            cast(Any, States()),
+            cast(Any, None),
+            image=cast(Any, None),
+            on_moved=lambda *_: None,
         )
 
         async def alter() -> None:

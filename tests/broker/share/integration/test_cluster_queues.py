@@ -18,7 +18,7 @@ from ottla.errors import ErrorCode, KafkaError
 from ottla.testing.cluster import LocalCluster
 from tests.broker.integration.test_cluster import asked
 from tests.kit.operating import create_topic, wait_formed
-from tests.kit.sharer import configure
+from tests.kit.sharer import configure, deliveries
 from tests.kit.waiting import wait_until
 from tests.kit.wire import Wire
 
@@ -73,6 +73,7 @@ def test_a_queue_continues_after_its_partition_moves(pair: LocalCluster) -> None
         asked(pair.bootstrap_servers, lambda admin: admin.replicas.reassign({TopicPartition("jobs", 0): [2]}))
         produce(two, "jobs", b"second")
         wait_until(lambda: lag() == 1, lag)
+        wait_until(lambda: deliveries(one, "workers", "jobs").waiting == 1)  # from the leader, which is broker 2
         trio.run(reject, pair.bootstrap_servers, b"second")
         wait_until(lambda: len(one.values("dlq.jobs")) == 2)
 

@@ -117,7 +117,7 @@ def test_held_records_are_archived_once_the_group_has_no_dead_letter_topic(broke
         configure(wire, GROUP, errors_deadletterqueue_topic_name="")
         with Admin(broker.bootstrap_servers) as admin:
             wait_until(lambda: list(admin.groups.share_offsets(GROUP).values()) == [4])
-    wait_until(lambda: "dead_letters_skipped" in broker.output_path.read_text())
+    wait_until(lambda: "share_records_discarded" in broker.output_path.read_text())
 
 
 def test_a_record_is_held_until_its_dead_letter_is_written(broker: BrokerProcess) -> None:

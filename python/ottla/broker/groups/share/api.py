@@ -97,7 +97,10 @@ class ShareGroupApi:
             try:
                 if not self._is_enabled():
                     raise KafkaError(ErrorCode.UNSUPPORTED_VERSION)
-                described.append(await self.share_groups.describe_offsets(asked))
+                group = await self.share_groups.describe_offsets(asked)
+                described.append(
+                    await self.share_groups.with_deliveries(group) if request.include_deliveries else group
+                )
             except KafkaError as failure:
                 described.append(
                     DescribeShareGroupOffsetsResponseGroup(group_id=asked.group_id, error_code=failure.code)

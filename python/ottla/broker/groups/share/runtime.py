@@ -14,7 +14,7 @@ from collections.abc import Callable, Collection, Mapping
 from typing import TYPE_CHECKING, Any, cast
 
 import trio
-from msgspec.structs import replace
+from msgspec.structs import asdict, replace
 
 from ottla._protocol.messages.alter_share_group_offsets import (
     AlterShareGroupOffsetsRequest,
@@ -33,6 +33,7 @@ from ottla._protocol.messages.describe_share_group_offsets import (
     DescribeShareGroupOffsetsResponseGroup,
     DescribeShareGroupOffsetsResponsePartition,
     DescribeShareGroupOffsetsResponseTopic,
+    ShareDeliveries,
 )
 from ottla._protocol.messages.initialize_share_group_state import InitializeShareGroupStateRequest, InitializeStateData
 from ottla._protocol.messages.initialize_share_group_state import PartitionData as InitializedPartition
@@ -42,6 +43,7 @@ from ottla._protocol.messages.read_share_group_state_summary import (
     ReadShareGroupStateSummaryRequest,
     ReadStateSummaryData,
 )
+from ottla.broker.config import ResourceType
 from ottla.broker.coordinator.core.shard import Reply
 from ottla.broker.groups.core.caller import Caller
 from ottla.broker.groups.runtime import GroupCoordinator
@@ -57,6 +59,7 @@ if TYPE_CHECKING:
     from ottla.broker.groups.core.events import StatesInitializing
     from ottla.broker.groups.share.core.admin import AlteredOffsets, StateDeletion
     from ottla.broker.groups.share.core.group import NamedSet
+    from ottla.broker.share.deliveries import Deliveries
     from ottla.broker.share.routing import ShareStateRouter
 
 log = EventLog("share_groups")
@@ -73,6 +76,7 @@ class ShareGroups:
         leaders: PartitionLeaders,
         groups: GroupCoordinator,
         states: ShareStateRouter,
+        deliveries: Deliveries,
         *,
         image: Callable[[], MetadataImage],
         on_moved: Callable[[str, Collection[uuid.UUID]], None],
@@ -87,6 +91,7 @@ class ShareGroups:
         self._leaders = leaders
         self._groups = groups
         self._states = states
+        self._deliveries = deliveries
         self._image = image
         self._nursery: trio.Nursery | None = None
         groups.initialize_states = self._start_initializing
@@ -105,7 +110,12 @@ class ShareGroups:
             start_unless_stopped(self._nursery, self._initialize_and_report, partition, asked)
 
     async def _initialize_and_report(self, partition: int, asked: StatesInitializing) -> None:
-        offsets = {topic_id: dict.fromkeys(topic.partitions, -1) for topic_id, topic in asked.topics.items()}
+        # Prefer -1 where it means the same: the share coordinator recognizes a delayed duplicate only of that.
+        reset = self._image().config(ResourceType.GROUP, asked.group_id).get("share.auto.offset.reset")
+        offsets = {
+            topic_id: dict.fromkeys(topic.partitions, 0 if topic_id in asked.followed and reset != "earliest" else -1)
+            for topic_id, topic in asked.topics.items()
+        }
         errors = await self._initialize(asked.group_id, asked.state_epoch, offsets)
         self._report(partition, asked.group_id, asked.topics, errors)
 
@@ -226,14 +236,15 @@ class ShareGroups:
         return next(iter(errors.values()), ErrorCode.NONE)
 
     async def _delete(self, group_id: str, topics: Mapping[uuid.UUID, NamedSet]) -> Errors:
-        if not topics:
-            return {}
         data = tuple(
             DeleteStateData(
                 topic_id=topic_id, partitions=tuple(DeletedPartition(partition=i) for i in sorted(topic.partitions))
             )
             for topic_id, topic in topics.items()
+            if topic.partitions
         )
+        if not data:
+            return {}
         request = DeleteShareGroupStateRequest(group_id=group_id, topics=data)
         response = await self._states.delete_share_group_state(request)
         self._on_moved(group_id, topics.keys())
@@ -289,6 +300,20 @@ class ShareGroups:
             for topic_id, of in described.items()
         ]
         return DescribeShareGroupOffsetsResponseGroup(group_id=asked.group_id, topics=(*topics, *unknown))
+
+    async def with_deliveries(
+        self, group: DescribeShareGroupOffsetsResponseGroup
+    ) -> DescribeShareGroupOffsetsResponseGroup:
+        """Add what the leaders of a group's described partitions report about their unfinished records."""
+        partitions = [(t.topic_id, p.partition_index) for t in group.topics if t.topic_id for p in t.partitions]
+        reports = await self._deliveries.of_group(group.group_id, partitions)
+        found = {key[1:]: (ShareDeliveries(**asdict(report)),) for key, report in reports.items()}
+
+        def completed(topic: Any) -> Any:
+            rows = (replace(p, deliveries=found.get((topic.topic_id, p.partition_index), ())) for p in topic.partitions)
+            return replace(topic, partitions=tuple(rows))
+
+        return replace(group, topics=tuple(map(completed, group.topics)))
 
     async def _described(self, topic: str, result: PartitionResult) -> DescribeShareGroupOffsetsResponsePartition:
         found = DescribeShareGroupOffsetsResponsePartition(partition_index=result.partition, start_offset=-1)

@@ -5,6 +5,9 @@ lock, and acknowledge them. State that must survive the leader goes to the share
 write is in flight at a time, and it includes every change since the previous one. An acknowledged record stays acquired
 by its member until that write succeeds, and remains so if it fails: no client sees a state that could be lost.
 
+The number of unfinished records is limited, but not their distance, so a record that is held for long blocks no others.
+A released record may wait in backoff, which is not persisted: a new leader starts the wait again.
+
 Records whose delivery keeps failing are redelivered in smaller and smaller groups, and finally one at a time, so that a
 poison record does not cause its neighbours to be archived.
 
@@ -16,19 +19,36 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections.abc import Iterator, Sequence
+from operator import attrgetter
 from typing import Final, NamedTuple
 
 from ottla.broker.share.core.acknowledgement import Acknowledgement, AcknowledgeType
-from ottla.broker.share.core.records import Change, RecordState, Run, Runs
+from ottla.broker.share.core.records import (
+    ACKNOWLEDGED,
+    ACQUIRED,
+    ARCHIVED,
+    ARCHIVING,
+    AVAILABLE,
+    DELIVERY_COUNT_MAX,
+    Change,
+    RecordState,
+    Run,
+    Runs,
+    completed,
+)
 from ottla.errors import ErrorCode, KafkaError
 
 THROTTLED_COUNT_MIN: Final = 2
 """The lowest delivery count at which redelivery is throttled."""
-DELIVERY_COUNT_MAX: Final = 2**15 - 1
+COMPLETE_COUNT_MAX: Final = 2**31 - 1
+"""The protocol's limit of `delivery_complete_count`. Beyond it, the reported lag is too high, but delivery goes on."""
+JITTER_DIVISOR: Final = 5
+"""A backoff is extended by up to this fraction of it."""
 WHOLE_BATCH_MAX: Final = 10_000
 """Larger batches are acquired in parts, so that the state of all their records fits into one coordinator record."""
 RETRY_MS: Final = 1_000
 """How long a member keeps an expired lock after a write to the share coordinator has failed."""
+_LAST_OFFSET: Final = attrgetter("last_offset")
 
 
 class ShareSettings(NamedTuple):
@@ -40,6 +60,9 @@ class ShareSettings(NamedTuple):
     renew_acknowledge_enable: bool = True
     has_dead_letters: bool = False
     """Whether rejected and undeliverable records are held until they are written to the dead-letter topic."""
+    retry_backoff_ms: int = 0
+    """The wait after the first delivery, which doubles with each further one. Kafka has none."""
+    retry_backoff_max_ms: int = 0
 
 
 class FetchedBatch(NamedTuple):
@@ -47,7 +70,8 @@ class FetchedBatch(NamedTuple):
 
     base_offset: int
     last_offset: int
-    is_aborted: bool = False
+    is_skipped: bool = False
+    """Whether it is not to be delivered, for example because its transaction was aborted."""
 
 
 class Acquired(NamedTuple):
@@ -92,6 +116,7 @@ class SharePartition:
         kept: Sequence[PersistedBatch] = (),
         *,
         is_start_new: bool = False,
+        now_ms: int | None = None,
     ) -> None:
         """Create a share partition from its persisted state.
 
@@ -99,35 +124,33 @@ class SharePartition:
             start_offset: All records before this offset are completed.
             kept: The persisted state from the start offset on, in order and without overlaps.
             is_start_new: Whether the start offset still has to be written to the share coordinator.
+            now_ms: When the backoff of released records starts again. None if it is known to be over.
         """
         self.settings = settings
         self._runs = Runs(start_offset)
-        for batch in kept:
-            if batch.first_offset > self._runs.end_offset:
-                # Offsets without persisted state are available and count as never delivered.
-                gap = Run(self._runs.end_offset, batch.first_offset - 1, RecordState.AVAILABLE)
-                self._runs.put(gap)
-            size = batch.last_offset - batch.first_offset + 1
-            # The reason for archiving is not persisted. A record below the delivery limit must have been rejected.
-            is_rejected = batch.state is RecordState.ARCHIVING and batch.delivery_count < settings.delivery_count_limit
-            self._runs.put(
-                Run(
-                    batch.first_offset,
-                    batch.last_offset,
-                    batch.state,
-                    batch.delivery_count,
-                    batch_size=size,
-                    is_rejected=is_rejected,
-                )
-            )
         self._deadline_ms: int | None = None
+        for first, last, state, count in kept:
+            if first > self._runs.end_offset:
+                # Offsets without persisted state are available and count as never delivered.
+                self._runs.put(Run(self._runs.end_offset, first - 1, AVAILABLE))
+            # The reason for archiving is not persisted. A record below the delivery limit must have been rejected.
+            is_rejected = state is ARCHIVING and count < settings.delivery_count_limit
+            run = Run(first, last, state, count, batch_size=last - first + 1, is_rejected=is_rejected)
+            if state is AVAILABLE and now_ms is not None:
+                run = self._in_backoff(run, now_ms)
+            self._runs.put(completed(first, last) if state.is_final else run)
         self._write_number = 1
-        self._has_changes = is_start_new
+        self._changed: list[tuple[int, int]] = []
+        """The offset ranges that the next write persists."""
+        self._writing: list[tuple[int, int]] = []
+        """Those of the write in flight."""
+        self.has_changes = is_start_new
+        """Whether a write is due."""
         self._is_persisted_state_known = True
         """False after a failed write, which the share coordinator may or may not have persisted."""
         self.is_writing = False
         """Whether a write is in flight."""
-        self._trim()
+        self.forget_before(start_offset)
 
     @property
     def start_offset(self) -> int:
@@ -142,32 +165,24 @@ class SharePartition:
         """Iterate over the runs between the start and end offsets, in order."""
         return iter(self._runs)
 
+    def count(self, state: RecordState) -> int:
+        """Return the number of in-flight records in a state. All completed ones count as ARCHIVED."""
+        return self._runs.counts[state]
+
     @property
-    def _fresh_end(self) -> int:
-        """The end of the delivery window. New records at or after this offset wait until earlier ones are completed.
-
-        This bounds the state to track when a member holds one record for a long time.
-        """
-        return self.start_offset + self.settings.partition_max_record_locks
-
-    def _trim(self) -> None:
-        """Advance the start offset past completed records, and drop never-delivered records at the end."""
-        start = self.start_offset
-        for run in self._runs:
-            if not run.state.is_final:
-                break
-            start = run.last_offset + 1
-        self._runs.forget_before(start)
-        self._runs.trim_undelivered()
+    def capacity(self) -> int:
+        """How many more records may be in flight and unfinished. This bounds the state to track."""
+        counts = self._runs.counts
+        return self.settings.partition_max_record_locks - counts[AVAILABLE] - counts[ACQUIRED] - counts[ARCHIVING]
 
     # Acquiring
 
     def next_fetch_offset(self) -> int | None:
         """Return the first offset at which there may be records to acquire, or None if none can be acquired now."""
-        for run in self._runs:
-            if run.is_free and (not run.is_fresh or run.first_offset < self._fresh_end):
-                return run.first_offset
-        return self.end_offset if self.end_offset < self._fresh_end else None
+        run = self._runs.next_free(0)
+        if run is not None:
+            return run.first_offset
+        return self._runs.end_offset if self.capacity > 0 else None
 
     def acquire(
         self,
@@ -182,67 +197,54 @@ class SharePartition:
     ) -> list[Acquired]:
         """Acquire records for a member from the batches that were read at `fetch_offset`.
 
+        Gaps and skipped batches on the way are completed, so a write may be due afterwards.
+
         Args:
-            batches: In order, starting at or after `fetch_offset`. Offsets in gaps are no longer in the log.
+            batches: In order, ending at or after `fetch_offset`. Offsets in gaps are no longer in the log.
             max_records: The maximum number of records. It is exceeded to complete a batch, unless `is_limit_strict` is
                 set (KIP-1206).
             batch_size: Each returned range ends with the batch in which it reaches this size.
         """
-        if not batches or max_records <= 0:
-            return []
-        self._archive_gaps(fetch_offset, batches)
         taken: list[Acquired] = []
-        left = max_records
-        for run in self._runs.between(max(fetch_offset, self.start_offset), batches[-1].last_offset):
-            if not run.is_free:
-                continue
-            limit = left
-            part = self._throttled_size(run)
-            if part is not None:
-                if taken:
-                    break
-                limit = min(limit, part)
-            elif run.is_fresh:
-                if run.first_offset >= self._fresh_end:
-                    continue
-                limit = min(limit, self._fresh_end - run.first_offset)
-            last = min(run.first_offset + limit - 1, run.last_offset)
-            if part is None and not is_limit_strict:
-                whole = min(_end_of_batch(batches, last), run.first_offset + WHOLE_BATCH_MAX - 1)
-                last = min(max(last, whole), run.last_offset)
-            count = last - run.first_offset + 1
-            left -= count
-            for first, end in _ranges(batches, run.first_offset, last, batch_size):
-                taken.append(self._take(run._replace(first_offset=first, last_offset=end), member_id, now_ms))
-            if left <= 0 or part is not None:
+        at, left = fetch_offset, max_records
+        while left > 0 and batches:
+            run, limit = self._runs.next_free(at), left
+            if run is None:
+                run, limit = Run(self._runs.end_offset, batches[-1].last_offset, AVAILABLE), min(left, self.capacity)
+            at = max(at, run.first_offset)
+            if limit <= 0 or at > batches[-1].last_offset:
                 break
-        self._trim()
+            i = bisect_left(batches, at, key=_LAST_OFFSET)
+            if batches[i].base_offset > at or batches[i].is_skipped:
+                last = batches[i].base_offset - 1 if batches[i].base_offset > at else batches[i].last_offset
+                self._complete(at, min(last, run.last_offset))
+                continue
+            part = self._throttled_size(run)
+            if part is not None and taken:
+                break
+            last = min(at + min(limit, part or limit) - 1, run.last_offset)
+            while batches[i].last_offset < last and _continues(batches, i + 1, at + batch_size):
+                i += 1
+            if part is None and not is_limit_strict:
+                last = max(last, min(at + WHOLE_BATCH_MAX - 1, run.last_offset))
+            taken.append(self._take(run, at, min(last, batches[i].last_offset), member_id, now_ms))
+            left = 0 if part is not None else left - taken[-1].size
         return taken
 
     def pass_over(self, first_offset: int, end_offset: int) -> None:
-        """Archive a range of offsets at which the log has no records."""
-        if end_offset > first_offset:
-            nothing = FetchedBatch(end_offset - 1, end_offset - 1, is_aborted=True)
-            self._archive_gaps(first_offset, (nothing,))
-            self._trim()
-
-    def _archive_gaps(self, fetch_offset: int, batches: Sequence[FetchedBatch]) -> None:
-        """Extend the runs to cover the batches, and archive the offsets of gaps and aborted batches."""
-        at = max(fetch_offset, self.start_offset)
-        if self.end_offset <= batches[-1].last_offset:
-            self._runs.put(Run(self.end_offset, batches[-1].last_offset, RecordState.AVAILABLE))
-        for batch in batches:
-            if batch.base_offset > at:
-                self._archive(at, batch.base_offset - 1)
-            at = max(at, batch.base_offset)
-            if batch.is_aborted:
-                self._archive(at, batch.last_offset)
-            at = max(at, batch.last_offset + 1)
-
-    def _archive(self, first_offset: int, last_offset: int) -> None:
-        for run in self._runs.between(first_offset, last_offset):
+        """Complete the free records in a range of offsets at which the log has none."""
+        for run in self._runs.between(first_offset, end_offset - 1):
             if run.is_free:
-                self._runs.put(Run(run.first_offset, run.last_offset, RecordState.ARCHIVED, run.delivery_count))
+                self._complete(run.first_offset, run.last_offset)
+        if first_offset <= self.end_offset < end_offset:
+            self._complete(self.end_offset, end_offset - 1)
+
+    def _complete(self, first_offset: int, last_offset: int) -> None:
+        """Complete offsets that have nothing to deliver. This need not wait for the write: the log says the same."""
+        self._runs.put(completed(first_offset, last_offset))
+        self._changed.append((first_offset, last_offset))
+        self.has_changes = True
+        self.forget_before(self.start_offset)
 
     def _throttled_size(self, run: Run) -> int | None:
         """Return how many records of a repeatedly redelivered run may be acquired at once, or None for no limit."""
@@ -254,24 +256,26 @@ class SharePartition:
             return 1
         return max(1, run.batch_size >> (run.delivery_count - tolerated + 1))
 
-    def _take(self, run: Run, member_id: str, now_ms: int) -> Acquired:
-        deadline_ms = self._lock(now_ms)
-        taken = Run(
-            run.first_offset,
-            run.last_offset,
-            RecordState.ACQUIRED,
-            min(run.delivery_count + 1, DELIVERY_COUNT_MAX),
-            run.batch_size or run.size,
-            member_id,
-            deadline_ms,
-        )
-        self._runs.put(taken)
-        return Acquired(taken.first_offset, taken.last_offset, taken.delivery_count)
+    def _take(self, run: Run, first: int, last: int, member_id: str, now_ms: int) -> Acquired:
+        count = min(run.delivery_count + 1, DELIVERY_COUNT_MAX)
+        deadline_ms = self._arm(now_ms + self.settings.record_lock_duration_ms)
+        self._runs.put(Run(first, last, ACQUIRED, count, run.batch_size or last - first + 1, member_id, deadline_ms))
+        return Acquired(first, last, count)
 
-    def _lock(self, now_ms: int) -> int:
-        deadline_ms = now_ms + self.settings.record_lock_duration_ms
-        self._deadline_ms = deadline_ms if self._deadline_ms is None else min(self._deadline_ms, deadline_ms)
+    def _arm(self, deadline_ms: int) -> int:
+        if self._deadline_ms is None or deadline_ms < self._deadline_ms:
+            self._deadline_ms = deadline_ms
         return deadline_ms
+
+    def _in_backoff(self, run: Run, now_ms: int) -> Run:
+        """Return available records with the time at which they may be delivered again."""
+        initial_ms = self.settings.retry_backoff_ms
+        if not initial_ms or not run.delivery_count:
+            return run
+        wait_ms = min(initial_ms << (run.delivery_count - 1), max(initial_ms, self.settings.retry_backoff_max_ms))
+        # The jitter only adds, and at least the millisecond that `now_ms` may have been rounded down by.
+        jitter_ms = 1 + hash((run.first_offset, now_ms)) % (wait_ms // JITTER_DIVISOR + 1)
+        return run._replace(deadline_ms=self._arm(now_ms + wait_ms + jitter_ms))
 
     # Acknowledging and releasing
 
@@ -298,17 +302,14 @@ class SharePartition:
                 if not self.settings.renew_acknowledge_enable:
                     raise KafkaError(ErrorCode.INVALID_RECORD_STATE, "Lock renewal is disabled for this group.")
                 renewed.append(run.cut(first, last))
-            elif kind is AcknowledgeType.ACCEPT:
-                changed.append((run, first, last, RecordState.ACKNOWLEDGED))
             elif kind is AcknowledgeType.RELEASE:
                 changed.append((run, first, last, self._state_after_release(run)))
-            elif kind is AcknowledgeType.REJECT and self.settings.has_dead_letters:
-                changed.append((run._replace(is_rejected=True), first, last, RecordState.ARCHIVING))
+            elif kind is AcknowledgeType.REJECT:
+                changed.append((run._replace(is_rejected=True), first, last, self._state_after_failure()))
             else:
-                changed.append((run, first, last, RecordState.ARCHIVED))
-        if renewed:
-            deadline_ms = self._lock(now_ms)
-            self._runs.put_all([run._replace(deadline_ms=deadline_ms) for run in renewed])
+                changed.append((run, first, last, ACKNOWLEDGED))
+        for run in renewed:
+            self._runs.put(run._replace(deadline_ms=self._arm(now_ms + self.settings.record_lock_duration_ms)))
         return self._change(changed)
 
     def _acknowledged_ranges(
@@ -347,36 +348,40 @@ class SharePartition:
         return self._change([(run, run.first_offset, run.last_offset, self._state_after_release(run)) for run in runs])
 
     def _state_after_release(self, run: Run) -> RecordState:
-        if run.delivery_count < self.settings.delivery_count_limit:
-            return RecordState.AVAILABLE
-        return RecordState.ARCHIVING if self.settings.has_dead_letters else RecordState.ARCHIVED
+        return AVAILABLE if run.delivery_count < self.settings.delivery_count_limit else self._state_after_failure()
+
+    def _state_after_failure(self) -> RecordState:
+        return ARCHIVING if self.settings.has_dead_letters else ARCHIVED
 
     # Dead letters
 
     def dead_letters(self) -> list[Run]:
         """Return the runs that are persisted as ARCHIVING and still need dead-letter records."""
-        return [run for run in self._runs if run.state is RecordState.ARCHIVING and run.change is None]
+        if not self._runs.counts[ARCHIVING]:
+            return []
+        return [run for run in self._runs if run.state is ARCHIVING and run.change is None]
 
-    def on_dead_letters(self, written: Sequence[Run]) -> None:
-        """Archive runs whose dead-letter records are written or not needed. Runs between them may still be waiting."""
-        runs = [run for one in written for run in self._runs.between(one.first_offset, one.last_offset)]
-        waiting = [run for run in runs if run.state is RecordState.ARCHIVING and run.change is None]
-        self._change([(run, run.first_offset, run.last_offset, RecordState.ARCHIVED) for run in waiting])
+    def on_dead_letters(self, runs: Sequence[Run], *, are_written: bool = True) -> None:
+        """Complete runs whose dead letters are written, or else discard them. Runs between them may still wait."""
+        found = [run for one in runs for run in self._runs.between(one.first_offset, one.last_offset)]
+        waiting = [run for run in found if run.state is ARCHIVING and run.change is None]
+        state = ACKNOWLEDGED if are_written else ARCHIVED
+        self._change([(run, run.first_offset, run.last_offset, state) for run in waiting])
 
     def _change(self, decided: Sequence[tuple[Run, int, int, RecordState]]) -> int | None:
-        """Schedule state changes for ascending offset ranges, and return the number of the write that persists them."""
+        """Schedule state changes for offset ranges, and return the number of the write that persists them."""
         if not decided:
             return None
         number = self._write_number
-        changes = {state: Change(number, state) for state in RecordState}
-        self._runs.put_all([Run(first, last, *run[2:-1], changes[state]) for run, first, last, state in decided])
-        self._has_changes = True
+        for run, first, last, state in decided:
+            self._runs.put(Run(first, last, *run[2:-1], Change(number, state)))
+            self._changed.append((first, last))
+        self.has_changes = True
         return number
 
     def forget_before(self, log_start_offset: int) -> None:
         """Drop the state of records before the new log start offset."""
         self._runs.forget_before(log_start_offset)
-        self._trim()
 
     # Timers
 
@@ -385,102 +390,92 @@ class SharePartition:
         return self._deadline_ms
 
     def on_tick(self, now_ms: int) -> None:
-        """Release the records whose locks have expired."""
+        """Release the records whose locks have expired, and free those whose backoff has ended."""
         if self._deadline_ms is None or now_ms < self._deadline_ms:
             return
-        self._has_changes |= not self._is_persisted_state_known
-        held = [run for run in self._runs if run.state is RecordState.ACQUIRED and run.change is None]
-        self._release([run for run in held if run.deadline_ms <= now_ms])
-        self._deadline_ms = min((run.deadline_ms for run in held if run.deadline_ms > now_ms), default=None)
+        self.has_changes |= not self._is_persisted_state_known
+        timed = [run for run in self._runs if run.deadline_ms and run.change is None]
+        self._deadline_ms = min((run.deadline_ms for run in timed if run.deadline_ms > now_ms), default=None)
+        due = [run for run in timed if run.deadline_ms <= now_ms]
+        self._release([run for run in due if run.state is ACQUIRED])
+        for run in due:
+            if run.state is AVAILABLE:
+                self._runs.put(run._replace(deadline_ms=0))
 
     # Writes to the share coordinator
 
     def next_write(self) -> StateWrite | None:
         """Return the next write, or None if there are no changes or a write is in flight."""
-        if self.is_writing or not self._has_changes:
+        if self.is_writing or not self.has_changes:
             return None
         number = self._write_number
         self._write_number += 1
-        self._has_changes, self.is_writing = False, True
-        is_whole, self._is_persisted_state_known = not self._is_persisted_state_known, True
-        start = self.start_offset
-        done = 0
-        batches: list[PersistedBatch] = []
+        self.has_changes, self.is_writing = False, True
+        self._writing, self._changed = sorted(self._changed), []
+        start = self._runs.start_offset
         for run in self._runs:
-            is_done = run.ends_by(number)
-            if is_done and run.first_offset == start:
-                start = run.last_offset + 1
-                continue
-            done += run.size * is_done
-            if is_whole or (run.change is not None and run.change.write == number):
-                batches += _persisted_state(run)
-        return StateWrite(number, start, done, tuple(_merged(batches)))
+            if not run.ends_by(number):
+                break
+            start = run.last_offset + 1
+        done = self._runs.counts[ARCHIVED] - (start - self._runs.start_offset)
+        batches: list[PersistedBatch] = []
+        ranges = self._writing if self._is_persisted_state_known else [(self.start_offset, self.end_offset)]
+        self._is_persisted_state_known = True
+        for first, last in ranges:
+            for run in self._runs.between(first, last):
+                if run.change is not None and run.change.state.is_final:
+                    done += run.size
+                if run.first_offset >= start:
+                    _append_persisted(batches, run)
+        return StateWrite(number, start, min(done, COMPLETE_COUNT_MAX), tuple(batches))
 
-    def on_written(self, write: StateWrite, *, is_kept: bool, now_ms: int) -> None:
-        """Apply the changes of a successful write, or roll back those of a failed one."""
+    def on_written(self, write: StateWrite, *, is_kept: bool, now_ms: int) -> list[Run]:
+        """Apply the changes of a successful write, or roll back those of a failed one. Return the discarded runs."""
         self.is_writing = False
-        retry_ms = now_ms + RETRY_MS
         if not is_kept:
             # The coordinator may have persisted the failed write anyway, and dropped state that is still needed.
             self._is_persisted_state_known = False
-            self._deadline_ms = retry_ms if self._deadline_ms is None else min(retry_ms, self._deadline_ms)
+            self._arm(now_ms + RETRY_MS)
+        discarded = []
+        for first, last in self._writing:
+            for run in self._runs.between(first, last):
+                if run.change is not None and run.change.write == write.number:
+                    self._runs.put(self._applied(run, run.change, now_ms) if is_kept else self._reverted(run, now_ms))
+                    if is_kept and run.change.state is ARCHIVED:
+                        discarded.append(run)
+        self.forget_before(self._runs.start_offset)
+        return discarded
 
-        def settled(run: Run) -> Run:
-            if run.change is None or run.change.write != write.number:
-                return run
-            if is_kept:
-                state = run.change.state
-                is_rejected = run.is_rejected and state is RecordState.ARCHIVING
-                return run._replace(state=state, member_id="", deadline_ms=0, is_rejected=is_rejected, change=None)
-            if run.state is RecordState.ARCHIVING:  # its dead-letter record is written: only retry the state write
-                return run._replace(change=run.change._replace(write=self._write_number))
-            return run._replace(deadline_ms=max(run.deadline_ms, retry_ms), is_rejected=False, change=None)
+    def _applied(self, run: Run, change: Change, now_ms: int) -> Run:
+        if change.state.is_final:
+            return completed(run.first_offset, run.last_offset)
+        run = run._replace(state=change.state, member_id="", deadline_ms=0, change=None)
+        return self._in_backoff(run, now_ms) if change.state is AVAILABLE else run
 
-        self._runs.rewrite(settled)
-        self._trim()
-
-
-def _end_of_batch(batches: Sequence[FetchedBatch], offset: int) -> int:
-    """Return the last offset of the batch that contains `offset`, or `offset` itself if it is in a gap."""
-    index = bisect_left(batches, offset, key=lambda batch: batch.last_offset)
-    return batches[index].last_offset if index < len(batches) and batches[index].base_offset <= offset else offset
-
-
-def _ranges(
-    batches: Sequence[FetchedBatch], first_offset: int, last_offset: int, batch_size: int
-) -> Iterator[tuple[int, int]]:
-    """Split an offset range at batch boundaries, starting a new part once one has `batch_size` offsets."""
-    first = first_offset
-    for batch in batches:
-        if batch.base_offset > last_offset:
-            break
-        if batch.base_offset - first >= batch_size:
-            yield first, batch.base_offset - 1
-            first = batch.base_offset
-    yield first, last_offset
+    def _reverted(self, run: Run, now_ms: int) -> Run:
+        if run.state is ARCHIVING and run.change is not None:  # its dead letter is written: only retry the state write
+            self._changed.append((run.first_offset, run.last_offset))
+            return run._replace(change=run.change._replace(write=self._write_number))
+        return run._replace(deadline_ms=max(run.deadline_ms, now_ms + RETRY_MS), is_rejected=False, change=None)
 
 
-def _persisted_state(run: Run) -> Iterator[PersistedBatch]:
-    """Yield the state to persist for a run. Records that were never delivered have none."""
-    if run.change is not None:
-        yield PersistedBatch(run.first_offset, run.last_offset, run.change.state, run.delivery_count)
-    elif run.state is not RecordState.ACQUIRED:
-        if not run.is_fresh:
-            yield PersistedBatch(run.first_offset, run.last_offset, run.state, run.delivery_count)
-    elif run.delivery_count > 1:
+def _continues(batches: Sequence[FetchedBatch], index: int, end_offset: int) -> bool:
+    """Return whether a batch extends a range of records that has reached it, and is full at `end_offset`."""
+    if index == len(batches):
+        return False
+    batch = batches[index]
+    return batches[index - 1].last_offset + 1 == batch.base_offset < end_offset and not batch.is_skipped
+
+
+def _append_persisted(batches: list[PersistedBatch], run: Run) -> None:
+    """Append the state to persist for a run, merging equal neighbours. Records that were never delivered have none."""
+    state, count = run.state if run.change is None else run.change.state, run.delivery_count
+    if state.is_final:
+        state, count = ARCHIVED, DELIVERY_COUNT_MAX
+    elif state is ACQUIRED:
         # Do not count the delivery in progress, so that a redelivery after a restart gets the same count.
-        yield PersistedBatch(run.first_offset, run.last_offset, RecordState.AVAILABLE, run.delivery_count - 1)
-
-
-def _merged(batches: Sequence[PersistedBatch]) -> Iterator[PersistedBatch]:
-    """Merge adjacent batches that have the same state."""
-    open_batch: PersistedBatch | None = None
-    for batch in batches:
-        if open_batch is not None and open_batch.last_offset + 1 == batch.first_offset and open_batch[2:] == batch[2:]:
-            open_batch = open_batch._replace(last_offset=batch.last_offset)
-            continue
-        if open_batch is not None:
-            yield open_batch
-        open_batch = batch
-    if open_batch is not None:
-        yield open_batch
+        state, count = AVAILABLE, count - 1
+    if batches and batches[-1][1:] == (run.first_offset - 1, state, count):
+        batches[-1] = PersistedBatch(batches[-1].first_offset, run.last_offset, state, count)
+    elif count or state is not AVAILABLE:
+        batches.append(PersistedBatch(run.first_offset, run.last_offset, state, count))

@@ -88,7 +88,7 @@ class ShareSessions:
 
     def __init__(self, sessions_max: int, *, total_partitions_max: int = PARTITIONS_MAX) -> None:
         self.sessions_max = sessions_max
-        self.on_displaced: Callable[[SessionKey], None] = lambda _key: None
+        self.on_displaced: Callable[[SessionKey], object] = lambda _key: None
         """Called after a session was ended in favor of another principal's."""
         self._total_partitions_max = total_partitions_max
         self._partition_count = 0

@@ -47,6 +47,7 @@ from ottla.broker.share.core.coordinator.state import (
     ShareState,
     StateBatch,
     combine,
+    overlay,
 )
 from ottla.errors import ErrorCode, KafkaError
 
@@ -404,7 +405,7 @@ def _updated(before: ShareState | None, change: ShareState, offset: int) -> Shar
         leader_epoch=before.leader_epoch if change.leader_epoch == NO_EPOCH else change.leader_epoch,
         start_offset=start_offset,
         delivery_complete_count=change.delivery_complete_count,
-        batches=combine((*before.batches, *change.batches), start_offset),
+        batches=overlay(before.batches, change.batches, start_offset),
         update_count=before.update_count + 1,
         leader_epoch_max=max(before.leader_epoch_max, change.leader_epoch),
     )

@@ -5,8 +5,10 @@ from __future__ import annotations
 import base64
 import heapq
 import uuid
+from bisect import bisect_left, bisect_right
 from collections.abc import Iterable
 from itertools import pairwise
+from operator import itemgetter
 from typing import Final, NamedTuple
 
 NO_OFFSET: Final = -1
@@ -17,6 +19,8 @@ NO_COUNT: Final = -1
 """An unknown count of completed deliveries."""
 
 _ZERO_ID: Final = uuid.UUID(int=0)
+_FIRST: Final = itemgetter(0)
+_LAST: Final = itemgetter(1)
 
 
 class SharePartition(NamedTuple):
@@ -126,4 +130,18 @@ def combine(batches: Iterable[StateBatch], start_offset: int = NO_OFFSET) -> tup
         else:
             found.append(StateBatch(at, last, -state, -count))
         at = last + 1
+    return tuple(found)
+
+
+def overlay(
+    combined: tuple[StateBatch, ...], changes: Iterable[StateBatch], start_offset: int
+) -> tuple[StateBatch, ...]:
+    """Like `combine` for batches that are already combined and some more, but visit only those that change."""
+    found = list(combined[bisect_left(combined, start_offset, key=_LAST) :])
+    if found and found[0].first_offset < start_offset:
+        found[0] = found[0]._replace(first_offset=start_offset)
+    for batch in changes:
+        begin = bisect_left(found, batch.first_offset - 1, key=_LAST)
+        end = bisect_right(found, batch.last_offset + 1, begin, key=_FIRST)
+        found[begin:end] = combine((*found[begin:end], batch), start_offset)
     return tuple(found)
