@@ -16,10 +16,17 @@ DELAY_TARGET: Final = "ottla.delay.target"
 
 DELAY_SUFFIX: Final = ".delayed"
 DELAY_PARTITIONS: Final = 23
-"""The partition count of a delay topic. Producers write to partition 0, and only brokers write to the others."""
+"""The partition count of a delay topic. Each partition is a level: see `hold_ms`."""
+DELAY_STEP_MS: Final = 500
+"""How long level 1 holds a job. Other jobs in its level can make a job late by at most this time."""
 DELAY_MS_MAX: Final = 30 * 86_400_000
-DUE_HEADER: Final = "ottla.delay.due"
-"""The header in which a record of a delay topic has its due time."""
+DELAY_HEADER: Final = "ottla.delay.ms"
+"""The header with a job's delay, counted from its append to the delay topic. See `delay_header`."""
+
+QUEUE_BYTES: Final = -100
+"""Ottla's timestamp in ListOffsets for the bytes that a partition of a queue or delay topic counts toward the limit."""
+DELAYED_JOBS: Final = -101
+"""Ottla's timestamp in ListOffsets for the number of jobs in a partition of a delay topic."""
 COPIED_HEADERS: Final = "__dlq.errors.ottla.copied.headers"
 """The last header of a dead letter that has the record's key, value and headers: how many of the first are those."""
 
@@ -32,6 +39,24 @@ def delay_topic(queue: str) -> str:
 def dead_letter_topic(queue: str) -> str:
     """Return the name of a queue's dead-letter topic."""
     return f"dlq.{queue}"
+
+
+def hold_ms(level: int) -> int:
+    """Return how long a partition of a delay topic holds a job. Partition 0 takes jobs of any delay and sorts them."""
+    return DELAY_STEP_MS << (level - 1) if 0 < level < DELAY_PARTITIONS else 0
+
+
+def level_of(delay_ms: int) -> int:
+    """Return the longest level that fits a positive delay, rounded up to `DELAY_STEP_MS`."""
+    return min(((delay_ms + DELAY_STEP_MS - 1) // DELAY_STEP_MS).bit_length(), DELAY_PARTITIONS - 1)
+
+
+def delay_header(delay_ms: int, partition: int | None, timestamp_ms: int | None) -> tuple[str, bytes]:
+    """Return the `DELAY_HEADER`. Its value is `DELAY` or `DELAY,PARTITION,TIMESTAMP`, with -1 for what is not given."""
+    if partition is None and timestamp_ms is None:
+        return DELAY_HEADER, b"%d" % delay_ms
+    fields = delay_ms, -1 if partition is None else partition, -1 if timestamp_ms is None else timestamp_ms
+    return DELAY_HEADER, b"%d,%d,%d" % fields
 
 
 def queue_configs(queue: str, *, max_bytes: int | None = None) -> dict[str, str]:

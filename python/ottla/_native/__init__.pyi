@@ -217,6 +217,13 @@ class DataPlane(ReplicatedPlane):
             ValueError: An action is unknown.
         """
 
+    def set_full_queues(self, session_id: int, full: Sequence[tuple[str, str]]) -> None:
+        """Respond to a query with API key -3, and then call `permit`. Non-blocking.
+
+        A Produce request waits for this query if a partition has used up `Partition.grant_bytes`. The body has the
+        topics' names, separated by commas. `full` has (topic, error message) for those that must reject the request.
+        """
+
     def clear_permissions(self) -> None:
         """Drop all cached permissions, so that they are queried again. Non-blocking."""
 
@@ -620,6 +627,24 @@ class Partition:
         """Advance the log start offset to `offset` (-1: the high watermark), and return the new one. Non-blocking.
 
         Raises `KafkaError` with OFFSET_OUT_OF_RANGE or POLICY_VIOLATION.
+        """
+
+    def set_unfinished_offset(self, offset: int) -> None:
+        """In a job queue, let retention delete the records below `offset`, which is 0 at first. Non-blocking."""
+
+    def retention_limit(self) -> int:
+        """Return the offset that retention must not pass. Only queues and delay topics have one. Non-blocking."""
+
+    def grant_bytes(self, size_bytes: int) -> None:
+        """In a queue or delay topic, set what producers may send before `set_full_queues` is needed. Non-blocking."""
+
+    def last_timestamp(self) -> int:
+        """Return the timestamp of the batch that was appended last, or -1 if none was since startup. Non-blocking."""
+
+    def size_from(self, offset: int) -> tuple[int, int]:
+        """Measure the leader's local log from the batch that contains `offset`, or from its start if that is later.
+
+        Returns (first offset measured, bytes). Raises as `read_batches` does. Blocking.
         """
 
     def low_watermark(self) -> int:

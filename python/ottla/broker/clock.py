@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from contextvars import ContextVar
 from time import monotonic, monotonic_ns, time_ns
-from typing import Final
+from typing import Final, Protocol
 
 import trio
 
@@ -20,6 +20,16 @@ CHECKS_TIMEOUT_S: Final = 10.0
 
 SETTLING_ITERATIONS: Final = 5
 """Event loop iterations, 1 ms apart, that let tasks with expired deadlines run and their writes complete."""
+
+
+class SharedWork(Protocol):
+    """Timed work that brokers pass to each other. It must pause while their clocks are advanced one after another."""
+
+    async def pause(self) -> None:
+        """Start no more work, and wait for the work in flight."""
+
+    async def settle(self) -> int:
+        """Resume, and wait until nothing is due. Return a number that grows with the work done."""
 
 
 class MovableClock(trio.abc.Clock):
@@ -39,6 +49,7 @@ class MovableClock(trio.abc.Clock):
         self._all_rest = trio.Event()
         self.on_moved: Callable[[list[tuple[int, int]]], None] = lambda _advances: None
         """Called with `advances` when the clock moves."""
+        self.shared_work: SharedWork | None = None
 
     def use(self) -> None:
         _movable.set(self)
@@ -104,6 +115,12 @@ def subscribe_to_clock(on_moved: Callable[[list[tuple[int, int]]], None]) -> Non
     if clock is not None:
         clock.on_moved = on_moved
         clock.notify()
+
+
+def set_shared_work(work: SharedWork | None) -> None:
+    """Set `MovableClock.shared_work`. Do nothing without such a clock."""
+    if (clock := _movable.get()) is not None:
+        clock.shared_work = work
 
 
 def now_ms() -> int:

@@ -50,6 +50,7 @@ from ottla.broker.network.handlers import Handlers
 from ottla.broker.network.metrics import network_families
 from ottla.broker.observability.event_log import EventLog
 from ottla.broker.observability.metrics import Family, Metrics
+from ottla.broker.queues.wiring import Queues
 from ottla.broker.replication.settings import configure_replication
 from ottla.broker.replication.wiring import Replication
 from ottla.broker.rpc.broker_peers import BrokerPeers
@@ -260,6 +261,7 @@ class BrokerServer:
             listener_names=listeners,
             node_listener=peers.listener_name if len(listeners) > 1 or not isinstance(controller, SingleNode) else None,
         )
+        self._queues = Queues(plane, publisher, peers, self._network, self._storage, self._replication, self._share)
         publisher.follow(self._on_published)
 
     def _on_published(self, published: Published) -> None:
@@ -273,6 +275,7 @@ class BrokerServer:
         self._groups.coordinator.on_published(published)
         self._transactions.on_published(published)
         self._share.on_published(published)
+        self._queues.on_published(published)
         self._network.configure(published.config)
 
     def _on_acls_changed(self) -> None:
@@ -290,6 +293,7 @@ class BrokerServer:
         self._share.partitions.on_high_watermark(topic, partition)
         self._replication.on_high_watermark(topic, partition)
         self._transactions.markers.on_high_watermark(topic, partition)
+        self._queues.on_high_watermark(topic, partition)
 
     async def start(self, services: trio.Nursery) -> None:
         """Start all features in `services`. Returns when the broker is unfenced and serves its partitions."""
@@ -303,6 +307,7 @@ class BrokerServer:
         # The coordinators must be running before the first metadata update assigns them partitions.
         for feature in (self._groups, self._transactions, self._share):
             await feature.start(services)
+        self._queues.start(services)
 
         # Replay the whole metadata log before detecting stray partition directories, and rename those directories
         # before any partition is opened.
@@ -351,6 +356,7 @@ class BrokerServer:
 
     async def drain(self) -> None:
         """Move leadership away, then stop receiving and acknowledge what was appended."""
+        await self._queues.drain()
         with trio.move_on_after(LEAVING_S):
             await self._controller.leave(self._metadata.lifecycle)
         await drain_plane(self._plane)
@@ -377,6 +383,7 @@ class BrokerServer:
             *log_families(self._plane),
             *transaction_families(self._plane, self._publisher.broker_config),
             *await self._share.families(),
+            *await self._queues.families(),
             *self._metadata.families(),
             *(() if self._remote is None else self._remote.families()),
         ]

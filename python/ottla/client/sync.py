@@ -169,15 +169,16 @@ class Producer(_Client[_producer.Producer[Any, Any]], Generic[K, V]):
         partition: int | None = None,
         headers: Headers = (),
         timestamp_ms: int | None = None,
+        delay_ms: float | None = None,
     ) -> Delivery:
         """Enqueue a record; `delivery.wait()` blocks until it is written. See `ottla.client.Producer.send`."""
         core = self._core
         try:
-            if core._is_plain and (timestamp_ms is None or timestamp_ms >= 0):
+            if core._is_plain and delay_ms is None and (timestamp_ms is None or timestamp_ms >= 0):
                 taken = core._append(topic, value, key, partition, headers, timestamp_ms)
                 if type(taken) is Delivery:
                     return taken
-            return _block(core._send_slow_path(topic, value, key, partition, headers, timestamp_ms))
+            return _block(core._send_slow_path(topic, value, key, partition, headers, timestamp_ms, delay_ms=delay_ms))
         except BaseException:
             core._on_interrupted()
             raise
@@ -191,11 +192,18 @@ class Producer(_Client[_producer.Producer[Any, Any]], Generic[K, V]):
         partition: int | None = None,
         headers: Headers = (),
         timestamp_ms: int | None = None,
+        delay_ms: float | None = None,
     ) -> RecordMetadata:
         """Send a record and wait for its acknowledgement. See `ottla.client.Producer.send_and_wait`."""
         return _block(
             self._core.send_and_wait(
-                topic, value, key=key, partition=partition, headers=headers, timestamp_ms=timestamp_ms
+                topic,
+                value,
+                key=key,
+                partition=partition,
+                headers=headers,
+                timestamp_ms=timestamp_ms,
+                delay_ms=delay_ms,
             )
         )
 

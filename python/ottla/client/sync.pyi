@@ -149,6 +149,7 @@ class Producer(Generic[K, V]):
         partition: int | None = None,
         headers: Headers = (),
         timestamp_ms: int | None = None,
+        delay_ms: float | None = None,
     ) -> _Delivery:
         """Enqueue a record; `delivery.wait()` blocks until it is written.
 
@@ -158,16 +159,18 @@ class Producer(Generic[K, V]):
             key: Records with the same key go to the same partition, the one that Java's producer chooses.
             partition: Overrides the partitioner.
             headers: A mapping, or (name, value) pairs.
-            timestamp_ms: Unix milliseconds. The default is the current time.
+            timestamp_ms: Unix milliseconds. The default is the current time, or for a delayed job that of its release.
+            delay_ms: For a job queue, how long the brokers hold the record back, from 0 to 30 days. It counts from
+                the moment when a broker has the record. The `RecordMetadata` is that of the topic `TOPIC.delayed`.
 
         Returns:
             The record's delivery. Its `wait` method returns the `RecordMetadata`.
 
         Raises:
             KafkaError: The topic or partition is unavailable, the record is too large, `max_block_ms` expired, or an
-                earlier record failed and its delivery was not awaited.
+                earlier record failed and its delivery was not awaited. With `delay_ms`, also if the topic is no queue.
             TypeError: The key or value is not bytes, and there is no serializer.
-            ValueError: The timestamp is negative.
+            ValueError: The timestamp is negative, or the delay is out of range.
         """
     def send_and_wait(
         self,
@@ -178,6 +181,7 @@ class Producer(Generic[K, V]):
         partition: int | None = None,
         headers: Headers = (),
         timestamp_ms: int | None = None,
+        delay_ms: float | None = None,
     ) -> RecordMetadata:
         """Send a record and wait for its acknowledgement.
 

@@ -33,6 +33,8 @@ STOP_TIMEOUT_S: Final = 30.0
 
 T = TypeVar("T")
 
+SETTLING_ROUNDS_MAX = 10
+
 
 class BrokerFailed(Exception):
     """The broker failed to start, failed while running, or is in the wrong state for the call."""
@@ -55,6 +57,9 @@ class Clock:
     def advance(self, *, seconds: float = 0, minutes: float = 0, hours: float = 0, days: float = 0) -> None:
         """Advance the broker's clock, and wait until the broker has handled the timeouts that became due.
 
+        Delayed jobs that became due are then in their queues. Flush the producer first: a delay counts from the moment
+        when the broker has the job.
+
         Every group session with a shorter timeout expires, even if its member is alive. Such members rejoin.
 
         Afterwards, records that any producer stamps with the current time get the broker's time. The broker cannot
@@ -76,10 +81,19 @@ class Clock:
             raise ValueError("the clock cannot go back: pass a duration of 0 or more")
         for broker in self._brokers:
             broker.check_process()
+        sharing = [(one, work) for one in self._brokers if one.is_serving and (work := one._movable_clock.shared_work)]
+        for broker, work in sharing:
+            broker._run_on_loop(work.pause)
+        for broker in self._brokers:
             if broker.is_serving:
                 broker._run_on_loop(broker._movable_clock.advance, ms)
             else:  # a stopped or frozen broker sees the new time when it resumes
                 broker._movable_clock.move(ms)
+        # A delayed job may pass through several brokers, so repeat until a whole round has moved none.
+        before = None
+        for _ in range(SETTLING_ROUNDS_MAX):
+            if before == (before := [broker._run_on_loop(work.settle) for broker, work in sharing]):
+                break
 
 
 class EmbeddedBroker(Owner, Inspector, WithRegistry):

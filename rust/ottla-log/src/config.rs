@@ -89,6 +89,8 @@ pub struct LogConfig {
     pub producer_id_expiration_ms: i64,
     /// The broker's `producer.id.expiration.check.interval.ms`.
     pub producer_id_expiration_check_interval_ms: i64,
+    /// Whether the topic is a job queue or its delay topic, whose retention is limited by unfinished jobs.
+    pub is_queue: bool,
     /// The settings of tiered and diskless topics.
     pub remote: RemoteConfig,
     /// The settings of a copy.
@@ -120,6 +122,7 @@ impl Default for LogConfig {
             min_insync_replicas: 1,
             producer_id_expiration_ms: DAY_MS,
             producer_id_expiration_check_interval_ms: 10 * 60 * 1000,
+            is_queue: false,
             remote: RemoteConfig {
                 is_tiered: false,
                 is_diskless: false,
@@ -182,6 +185,7 @@ impl LogConfig {
             "producer.id.expiration.check.interval.ms" => {
                 self.producer_id_expiration_check_interval_ms = parse(key, value, "milliseconds")?;
             }
+            "ottla.is.queue" => self.is_queue = parse(key, value, "true or false")?,
             "remote.storage.enable" => self.remote.is_tiered = parse(key, value, "true or false")?,
             "diskless.enable" => self.remote.is_diskless = parse(key, value, "true or false")?,
             "ottla.remote.awaits.bucket" => self.remote.awaits_bucket = parse(key, value, "true or false")?,

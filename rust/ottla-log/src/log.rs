@@ -126,6 +126,8 @@ pub struct Log {
     pub active: ActiveSegment,
     /// The log end offset, including appends that are not written yet.
     pub next_offset: i64,
+    /// The greatest timestamp of the batch that was appended last; -1 if none was since the log was opened.
+    pub last_timestamp: i64,
     /// The first readable offset.
     pub log_start_offset: i64,
     /// All records below this offset are written to the files.
@@ -189,6 +191,7 @@ impl Log {
             closed: parts.closed,
             active: parts.active,
             next_offset: parts.next_offset,
+            last_timestamp: -1,
             log_start_offset: parts.log_start_offset,
             written_offset: parts.next_offset,
             synced_offset: io.cell.recovery_point().min(parts.next_offset),
@@ -271,6 +274,7 @@ impl Log {
             self.record_completed(&completed);
         }
         self.next_offset = batch.last_offset + 1;
+        self.last_timestamp = batch.max_timestamp;
         if self.recent.len() == RECENT_MAX {
             self.recent.pop_front();
         }

@@ -16,6 +16,7 @@ mod lookup;
 mod maintenance;
 mod mirror;
 mod moving;
+mod queue;
 mod quiet;
 mod read;
 mod remote;
@@ -85,6 +86,7 @@ pub struct Partition {
     is_internal: bool,
     state: StateLock,
     pub(crate) interest: Interest,
+    queue: queue::QueueLimits,
     /// Held while the log's files are replaced. Acquired before `state`.
     maintenance: Mutex<()>,
     unfinished_swap: Mutex<Option<Box<maintenance::UnfinishedSwap>>>,

@@ -259,6 +259,10 @@ impl DataPlane {
         Ok(())
     }
 
+    fn set_full_queues(&self, py: Python<'_>, session_id: SessionId, full: Vec<(String, String)>) {
+        self.on_session(py, session_id, |all| all.core.set_full_queues(session_id, full));
+    }
+
     fn clear_permissions(&self, py: Python<'_>) {
         everywhere(py, &self.plane, |all| all.core.clear_permissions());
     }

@@ -363,6 +363,27 @@ impl Partition {
         self.core.bytes_available(offset, isolation_of(committed_only))
     }
 
+    fn set_unfinished_offset(&self, offset: i64) {
+        self.core.set_unfinished_offset(offset);
+    }
+
+    fn retention_limit(&self) -> i64 {
+        self.core.retention_limit()
+    }
+
+    fn grant_bytes(&self, size_bytes: i64) {
+        self.core.grant_bytes(size_bytes);
+    }
+
+    fn last_timestamp(&self) -> i64 {
+        self.core.last_timestamp()
+    }
+
+    fn size_from(&self, py: Python<'_>, offset: i64) -> PyResult<(i64, u64)> {
+        let measured = py.detach(|| self.core.size_from(offset));
+        measured.map_err(|error| into_py(py, &error))
+    }
+
     fn take_lost_tail(&self) -> Option<(i64, bool)> {
         self.core.take_lost_tail().map(|cut| (cut.offset, cut.is_reloaded))
     }

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from ottla._native import batch_wakeups
-from ottla.broker.clock import subscribe_to_clock
+from ottla.broker.clock import set_shared_work, subscribe_to_clock
 from ottla.broker.config import BrokerConfig, InvalidConfig
 from ottla.broker.config.endpoints import Endpoint
 from ottla.broker.config.keys import BROKER_KEYS
@@ -36,6 +36,8 @@ REQUESTS_PER_ITERATION: Final = 1000
 """Maximum number of requests to take from the I/O thread at once."""
 REPEAT_NS: Final = SLICE_NS // 4
 """For this long, new events are dispatched without an event loop iteration, which costs as much as a small request."""
+QUEUE_SIZE_QUERY: Final = -3
+"""A pseudo API key with which the data plane queries whether job queues are full (`DataPlane.set_full_queues`)."""
 _NO_LIMIT: Final = 2**31 - 1
 
 HighWatermarkMoved = Callable[[str, int, int], None]
@@ -81,6 +83,8 @@ class Network:
         self._listener_names, self._node_listener = listener_names, node_listener
         self._connections_max = _NO_LIMIT
         self._provisional: set[int] = set()
+        self.on_queue_size_query: Callable[[Connection, Request], None]
+        """Responds to a `QUEUE_SIZE_QUERY`, which only the partitions of job queues cause."""
         self._backlog: deque[tuple[int, Request | str | None]] = deque()
         """Clients' requests (at most one per connection) and close reasons that wait for a time slice, by session."""
 
@@ -100,6 +104,7 @@ class Network:
                     batch_wakeups(self._dispatch_events)
         finally:
             subscribe_to_clock(lambda _advances: None)
+            set_shared_work(None)  # the clock outlives this run of the broker
 
     def serve(
         self,
@@ -165,7 +170,9 @@ class Network:
                     self._plane.refuse(session_id, "connection_creation_rate")
             for session_id, request in requests:
                 connection = self._connections.get(session_id)
-                if connection is not None and connection.is_node(request[4]):
+                if connection is not None and request[1] == QUEUE_SIZE_QUERY:
+                    self.on_queue_size_query(connection, request)
+                elif connection is not None and connection.is_node(request[4]):
                     connection.on_request(request)
                 else:
                     self._backlog.append((session_id, request))

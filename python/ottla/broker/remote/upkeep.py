@@ -115,7 +115,10 @@ class Upkeep:
         # Uploads come first, but a steady producer must not hold retention back for ever.
         elif not can_upload or trio.current_time() >= self._retention_due_s:
             self._retention_due_s = math.inf
-            manifest = manifest.starting_at(policy.retained_from(manifest, status, config, wall_ms()), wall_ms())
+            retained = min(
+                policy.retained_from(manifest, status, config, wall_ms()), replica.partition.retention_limit()
+            )
+            manifest = manifest.starting_at(max(retained, manifest.start_offset), wall_ms())
             if manifest is before and self._is_rewrite_due(manifest):
                 self._may_rewrite.set()
         if can_upload and manifest is before:

@@ -16,7 +16,7 @@ from ottla.broker.observability.metrics import Family
 from ottla.broker.remote.context import Context
 from ottla.broker.remote.metrics import lag_s, remote_families
 from ottla.broker.remote.runtime import Controller, RemoteRuntime
-from ottla.errors import KafkaError
+from ottla.errors import ErrorCode, KafkaError
 
 
 class Remote:
@@ -54,6 +54,13 @@ class Remote:
             error=replica.error or replica.reader.last_error or "",
         )
         return (described,)
+
+    def size_from(self, topic: str, index: int, offset: int) -> tuple[int, int]:
+        if (replica := self.runtime.replicas.get((topic, index))) is None:
+            raise KafkaError(ErrorCode.NOT_LEADER_OR_FOLLOWER)
+        rows = [row for row in replica.folder.manifest.rows if row.end_offset > offset]
+        size_bytes = sum(row.size_bytes for row in rows) + replica.remote.status().pending_bytes
+        return rows[0].base_offset if rows else offset, size_bytes
 
     def describe_bucket(self) -> BucketUse:
         """A rate limit is reported, in bytes per second, only while a transfer waits for it."""

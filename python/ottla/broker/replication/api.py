@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import math
 from collections import Counter
-from collections.abc import Sequence
-from dataclasses import dataclass
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from dataclasses import dataclass, field
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
@@ -62,6 +63,8 @@ class OffsetApi:
     metadata: MetadataPublisher
     plane: DataPlane
     disk_threads: Sequence[trio.CapacityLimiter]
+    figures: Mapping[int, Callable[[Partition], Awaitable[int]]] = field(default_factory=dict)
+    """Ottla's own special timestamps, each with the function whose result is returned as the offset."""
 
     async def handle_list_offsets(self, context: RequestContext, request: ListOffsetsRequest) -> ListOffsetsResponse:
         counts = await offload(
@@ -93,12 +96,17 @@ class OffsetApi:
     ) -> ListOffsetsPartitionResponse:
         if isolation_level not in _ISOLATION_LEVELS:
             return _failed(wanted, ErrorCode.UNKNOWN_SERVER_ERROR)
-        if wanted.timestamp < 0 and context.version < _FROM_VERSION.get(wanted.timestamp, context.version + 1):
+        figure = self.figures.get(wanted.timestamp)
+        if wanted.timestamp < 0 and context.version < _FROM_VERSION.get(wanted.timestamp, math.inf) and not figure:
             return _failed(wanted, ErrorCode.UNSUPPORTED_VERSION)
         partition = self.plane.partition(topic, wanted.partition_index)
         if partition is None:
             return _failed(wanted, self.metadata.missing_error(topic, wanted.partition_index))
         try:
+            if figure is not None:
+                partition.list_offset(EARLIEST, current_leader_epoch=wanted.current_leader_epoch)  # only the leader
+                offset = await figure(partition)
+                return ListOffsetsPartitionResponse(partition_index=wanted.partition_index, offset=offset)
             threads = self.disk_threads[partition.log_dir]
             look_up = partial(_look_up, partition, wanted, isolation_level, threads)
             wait_s = until_s - trio.current_time()

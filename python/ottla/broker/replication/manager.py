@@ -21,11 +21,13 @@ from typing import TYPE_CHECKING, Any, Final
 import trio
 from msgspec import Struct, field
 
+from ottla._common.queues import DELAY_SUFFIX
 from ottla._native import RemoteLog
 from ottla.broker.clock import now_ms, wall_ms
 from ottla.broker.config import LogConfig, ResourceType
 from ottla.broker.config.bucket import URL, has_diskless_topic, is_in_bucket, native_settings
 from ottla.broker.config.mirror import first_epoch, mirror_state
+from ottla.broker.config.queues import native_queue_settings
 from ottla.broker.metadata.core.delta import MetadataDelta
 from ottla.broker.metadata.core.image import (
     EMPTY_IMAGE,
@@ -288,6 +290,8 @@ class ReplicaManager:
         deletions += moved_away
         self._update_peers(image, delta)
         openings = await self._to_open(image, delta)
+        if any(opening.topic.endswith(DELAY_SUFFIX) for opening in openings):
+            self._plane.clear_permissions()  # a delay topic has its queue's, and another topic of that name its own
         blocked = [o for o in openings if self._awaited_by(o)]
         self._unopened += blocked
         work = _Work(deletions=deletions, openings=[o for o in openings if o not in blocked])
@@ -317,7 +321,7 @@ class ReplicaManager:
 
     def _log_config(self, image: MetadataImage, topic: str) -> dict[str, str]:
         overrides, config = image.config(ResourceType.TOPIC, topic), self._metadata.config
-        of_topic = LogConfig.resolve(overrides, config).texts()
+        of_topic = LogConfig.resolve(overrides, config).texts() | native_queue_settings(overrides)
         of_topic |= native_settings(topic, overrides, config, has_diskless=self._has_diskless)
         of_topic |= mirror_state(overrides)
         return of_topic | {key: str(self._metadata.config.integer(key)) for key in PRODUCER_KEYS}

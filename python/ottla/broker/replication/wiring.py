@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from ottla._native import DataPlane
+from ottla._native import DataPlane, Partition
 from ottla._protocol.versions import ApiKey
 from ottla.broker.metadata.channel import ControllerChannel
 from ottla.broker.metadata.runtime import MetadataPublisher
@@ -49,6 +49,8 @@ class Replication:
             plane, metadata, inventory=inventory, offline=offline, was_clean=was_clean, on_not_opened=on_not_opened
         )
         self.leaders = PartitionLeaders(plane, peers, node_id=node_id, image=lambda: metadata.image)
+        self.figures: dict[int, Callable[[Partition], Awaitable[int]]] = {}
+        """See `OffsetApi.figures`."""
         isr_changes = IsrChanges(
             plane,
             controller,
@@ -66,7 +68,7 @@ class Replication:
         def offset_api() -> object:
             from ottla.broker.replication.api import OffsetApi
 
-            return OffsetApi(metadata, plane, disk_threads)
+            return OffsetApi(metadata, plane, disk_threads, self.figures)
 
         self._mirror_appends: dict[tuple[str, int], list[trio.Event]] = {}
 

@@ -19,8 +19,10 @@ from ottla._protocol.versions import ApiKey
 from ottla.broker.clock import now_ms
 from ottla.broker.config import BrokerConfig
 from ottla.broker.config.protection import AUTHORIZER, allows_without_acl, is_authorizer, super_users
+from ottla.broker.config.queues import delay_target
+from ottla.broker.metadata.core.delta import TOPIC_RESOURCE
 from ottla.broker.metadata.core.held_records import AccessControlEntryRecord
-from ottla.broker.metadata.core.image import MetadataImage
+from ottla.broker.metadata.core.image import ConfigResource, MetadataImage
 from ottla.broker.network.connection import EVERYTHING
 from ottla.broker.network.forwarding import Requester
 from ottla.broker.network.time_slices import yield_to_loop
@@ -126,6 +128,8 @@ class AclView:
         self._creates_topics = False
         self._audited: tuple[int, set[tuple[Requester, str]]] = 0, set()
         """The current period, and what it has recorded of the `_AUDITED_STREAMS`."""
+        self.newest_configs: Callable[[], Mapping[ConfigResource, Mapping[str, str]]] = dict
+        """Returns the settings of topics that may be served before their image is published."""
         self.authorizer: Authorizer | None = None
         """None if no authorizer is configured, in which case everything is allowed."""
         if is_authorizer(config.text(AUTHORIZER) or ""):
@@ -142,8 +146,13 @@ class AclView:
             (record.as_acl() for record in image.records_of_type(AccessControlEntryRecord)),
             super_users=self._super_users,
             allow_everyone_if_no_acl_found=self._opens,
+            is_delay_topic=self._is_delay_topic,
         )
         return True
+
+    def _is_delay_topic(self, topic: str) -> bool:
+        resource = ConfigResource(TOPIC_RESOURCE, topic)
+        return any(delay_target(configs.get(resource, {})) for configs in (self._image.configs, self.newest_configs()))
 
     def allows(self, principal: str, host: str, operation: Operation, kind: ResourceType, name: str) -> bool:
         """Authorize one operation outside of the per-API rules, and log a denial."""

@@ -36,6 +36,7 @@ class Security:
         self._plane, self._metadata, self._controller = plane, metadata, controller
         self._static = metadata.config
         self.access = AccessControl(plane, metadata.config, on_changed=on_acls_changed)
+        self.access.newest_configs = lambda: metadata.committed_configs
         self.quotas = ClientQuotas(plane, metadata.config)
 
         @handlers.register(ApiKey.DESCRIBE_ACLS, ApiKey.CREATE_ACLS, ApiKey.DELETE_ACLS)

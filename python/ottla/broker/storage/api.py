@@ -60,6 +60,9 @@ class BucketReport(Protocol):
 
     def describe_bucket(self) -> BucketUse: ...
 
+    def size_from(self, topic: str, index: int, offset: int) -> tuple[int, int]:
+        """Like `Partition.size_from`, from the object that contains `offset`. May raise `KafkaError`."""
+
 
 @dataclass(slots=True)
 class LogApi:

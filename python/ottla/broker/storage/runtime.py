@@ -63,6 +63,7 @@ async def maintain_logs(
     on_log_start: Callable[[str, int], None],
     on_log_recovered: Callable[[str, int, int], None],
     assignments: DirectoryAssignments,
+    before_retention: Callable[[], Awaitable[None]] | None = None,
 ) -> None:
     """Maintain the logs of all partitions, until cancelled.
 
@@ -73,6 +74,7 @@ async def maintain_logs(
         on_log_start: Called for partitions whose log start offset was advanced by retention.
         on_log_recovered: Called with the high watermark for partitions that were offline and may have been truncated.
         assignments: Notified when logs go offline and when they recover, and when directories are full.
+        before_retention: Awaited before each retention check.
     """
     from ottla._native import LogMaintenance
 
@@ -82,7 +84,7 @@ async def maintain_logs(
         for log_dir in range(len(plane.log_dirs())):
             maintenance = LogMaintenance(plane, log_dir, dedupe_buffer_bytes=settings().cleaner_dedupe_buffer_bytes)
             nursery.start_soon(_write_checkpoints, plane, log_dir)
-            nursery.start_soon(_delete_old_segments, maintenance, settings, on_log_start)
+            nursery.start_soon(_delete_old_segments, maintenance, settings, on_log_start, before_retention)
             if settings().cleaner_enable:
                 nursery.start_soon(_compact, maintenance, settings)
 
@@ -177,10 +179,15 @@ async def _write_checkpoints(plane: DataPlane, log_dir: int) -> None:
 
 
 async def _delete_old_segments(
-    maintenance: LogMaintenance, settings: Callable[[], MaintenanceSettings], on_log_start: Callable[[str, int], None]
+    maintenance: LogMaintenance,
+    settings: Callable[[], MaintenanceSettings],
+    on_log_start: Callable[[str, int], None],
+    before_retention: Callable[[], Awaitable[None]] | None,
 ) -> None:
     while True:
         await rest(settings().retention_check_interval_ms / 1000)
+        if before_retention is not None:
+            await before_retention()
         deleted, failed = await in_thread(partial(maintenance.delete_old_segments, wall_ms()))
         for topic, partition, count in deleted:
             log.info("segments_deleted", topic=topic, partition=partition, segments=count)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -49,6 +49,7 @@ class Storage:
         self._plane, self._metadata, self._on_log_start = plane, metadata, on_log_start
         self._directory_ids = dirs.directory_ids
         self.bucket: BucketReport | None = None
+        self.before_retention: Callable[[], Awaitable[None]] | None = None
         log_dirs = tuple(dirs.directory_ids)
         self.disk_threads = [trio.CapacityLimiter(DISK_THREADS) for _ in log_dirs]
         """By log directory, so that a stalled disk blocks only its own readers."""
@@ -107,4 +108,5 @@ class Storage:
             self._on_log_start,
             on_log_recovered,
             self.assignments,
+            self.before_retention,
         )

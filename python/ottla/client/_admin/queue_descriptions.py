@@ -17,7 +17,6 @@ from ottla._protocol.messages.describe_share_group_offsets import (
     ShareDeliveries,
 )
 from ottla._protocol.versions import ApiKey
-from ottla.client._admin.offsets import EARLIEST, LATEST
 from ottla.client._admin.redrive import dead_ranges
 from ottla.client._results import check
 from ottla.errors import ErrorCode, KafkaError
@@ -137,9 +136,15 @@ async def describe_queue(admin: Admin, name: str, settings: Mapping[str, str], t
     async def delayed() -> None:
         (view,) = await admin.topics.describe([queues.delay_topic(name)])
         levels = [TopicPartition(view.name, index) for index in view.partitions]
-        starts = await admin.offsets.list_offsets(dict.fromkeys(levels, EARLIEST))
-        ends = await admin.offsets.list_offsets(dict.fromkeys(levels, LATEST))
-        figures["delayed"] = sum(ends[at].offset - starts[at].offset for at in levels)
+        figures["delayed"] = await total(levels, queues.DELAYED_JOBS)
+
+    async def used_bytes() -> None:
+        await admin.network.refresh([topic := queues.delay_topic(name)])
+        levels = [TopicPartition(topic, index) for index in range(admin.network.view.partition_count(topic) or 0)]
+        figures["used_bytes"] = await total([*partitions, *levels], queues.QUEUE_BYTES)
+
+    async def total(of: Collection[TopicPartition], figure: int) -> int:
+        return sum(found.offset for found in (await admin.offsets.list_offsets(dict.fromkeys(of, figure))).values())
 
     async def dead() -> None:
         figures["dead"] = sum(letters.size for letters in (await dead_ranges(admin, name)).values())
@@ -162,7 +167,7 @@ async def describe_queue(admin: Admin, name: str, settings: Mapping[str, str], t
                 errors[step.__name__] = str(error)
 
     async with anyio.create_task_group() as tasks:
-        for step in jobs, delayed, dead, workers:
+        for step in jobs, delayed, used_bytes, dead, workers:
             tasks.start_soon(read, step)
     limit = None if max_bytes < 0 else max_bytes
     known = QueueDescription(name=name, group_id=group_id, partitions=len(partitions), max_bytes=limit, errors=errors)

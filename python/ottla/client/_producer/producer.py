@@ -24,6 +24,7 @@ from ottla.client._network.network import ClosedClient
 from ottla.client._network.signal import checkpoint, is_blocking
 from ottla.client._network.thread import call, check_may_wait, client_thread, log
 from ottla.client._producer.at_exit import open_producers
+from ottla.client._producer.delays import checked_delay, delayed
 from ottla.client._producer.deliveries import Deliveries, DeliveryWaits
 from ottla.client._producer.sender import Sender
 from ottla.client._producer.serializing import Serializers
@@ -245,6 +246,7 @@ class Producer(Client, Generic[K, V]):
         partition: int | None = None,
         headers: Headers = (),
         timestamp_ms: int | None = None,
+        delay_ms: float | None = None,
     ) -> Delivery:
         """Enqueue a record. Waits only for topic metadata, for buffer space, and for a serializer's schema registry.
 
@@ -254,25 +256,28 @@ class Producer(Client, Generic[K, V]):
             key: Records with the same key go to the same partition, the one that Java's producer chooses.
             partition: Overrides the partitioner.
             headers: A mapping, or (name, value) pairs.
-            timestamp_ms: Unix milliseconds. The default is the current time.
+            timestamp_ms: Unix milliseconds. The default is the current time, or for a delayed job that of its release.
+            delay_ms: For a job queue, how long the brokers hold the record back, from 0 to 30 days. It counts from
+                the moment when a broker has the record. The `RecordMetadata` is that of the topic `TOPIC.delayed`.
 
         Returns:
             The record's delivery. Its `wait` method returns the `RecordMetadata`.
 
         Raises:
             KafkaError: The topic or partition is unavailable, the record is too large, `max_block_ms` expired, or an
-                earlier record failed and its delivery was not awaited.
+                earlier record failed and its delivery was not awaited. With `delay_ms`, also if the topic is no queue.
             TypeError: The key or value is not bytes, and there is no serializer.
-            ValueError: The timestamp is negative.
+            ValueError: The timestamp is negative, or the delay is out of range.
         """
         taken = (
             self._is_plain
+            and delay_ms is None
             and (timestamp_ms is None or timestamp_ms >= 0)
             and self._append(topic, value, key, partition, headers, timestamp_ms)
         )
         if type(taken) is Delivery:
             return taken
-        return await self._send_slow_path(topic, value, key, partition, headers, timestamp_ms)
+        return await self._send_slow_path(topic, value, key, partition, headers, timestamp_ms, delay_ms=delay_ms)
 
     async def _send_slow_path(
         self,
@@ -283,8 +288,11 @@ class Producer(Client, Generic[K, V]):
         headers: Headers,
         timestamp_ms: int | None,
         hurries: bool = False,
+        *,
+        delay_ms: float | None = None,
     ) -> Delivery:
         check_timestamp(timestamp_ms)
+        delay_ms = 0 if delay_ms is None else checked_delay(delay_ms)
         while self._serializers.is_needed:
             try:
                 key, value = self._serializers.pair(topic, key, value)
@@ -296,6 +304,13 @@ class Producer(Client, Generic[K, V]):
         if traces := is_tracing():
             headers = traced(topic, headers)
         self._is_plain = not (traces or self._serializers.is_needed)
+        if delay_ms:
+            timeout_ms = self._max_block_ms or self._request_timeout_ms
+            topic, partition, headers = await delayed(
+                self.network, topic, partition, headers, timestamp_ms, delay_ms, timeout_ms=timeout_ms
+            )
+            timestamp_ms = None
+            self._sender.delay_topics.add(topic)
         if hurries:
             self._open_sender.borrows = True
             self._on_checkpoint()  # the wait for the acknowledgement yields to other tasks
@@ -312,6 +327,7 @@ class Producer(Client, Generic[K, V]):
         partition: int | None = None,
         headers: Headers = (),
         timestamp_ms: int | None = None,
+        delay_ms: float | None = None,
     ) -> RecordMetadata:
         """Send a record as `send` does, and wait for its acknowledgement.
 
@@ -323,8 +339,9 @@ class Producer(Client, Generic[K, V]):
         """
         record = topic, value, key, partition, headers, timestamp_ms, self._hurries
         try:
-            taken = self._is_plain and (timestamp_ms is None or timestamp_ms >= 0) and self._append(*record)
-            delivery = taken if type(taken) is Delivery else await self._send_slow_path(*record)
+            is_plain = self._is_plain and delay_ms is None and (timestamp_ms is None or timestamp_ms >= 0)
+            taken = is_plain and self._append(*record)
+            delivery = taken if type(taken) is Delivery else await self._send_slow_path(*record, delay_ms=delay_ms)
         except BaseException:
             self._on_interrupted()
             raise

@@ -110,6 +110,8 @@ class Sender:
         """By node id. A transactional producer has none."""
         self._in_flight: set[PendingBatch] = set()
         self._topics: set[str] = set()
+        self.delay_topics: set[str] = set()
+        """These are never created automatically: an ordinary topic of that name would swallow the jobs."""
         self._refreshing = False
         self._flushing: set[object] = set()
         self._thread = client_thread()
@@ -227,7 +229,7 @@ class Sender:
         """Fetch a topic's metadata, creating the topic if the broker allows it. Raises `KafkaError`."""
 
         async def once() -> None:
-            await self._network.refresh([topic], auto_create=True)
+            await self._network.refresh([topic], auto_create=topic not in self.delay_topics)
             if not self._network.view.partition_count(topic):
                 raise self._network.view.error_of(topic)
 
@@ -240,7 +242,8 @@ class Sender:
         """Refresh the leaders of these topics. Raises `KafkaError`."""
         requested = set(topics)
         # Allow auto-creation for topics whose batches have no leader: a replaced broker may no longer have them.
-        await self._network.refresh(requested, auto_create=requested <= set(self._accumulator.without_leader()))
+        creatable = set(self._accumulator.without_leader()) - self.delay_topics
+        await self._network.refresh(requested, auto_create=requested <= creatable)
         self._update_leaders(requested)
 
     def _update_leaders(self, topics: Iterable[str]) -> None:

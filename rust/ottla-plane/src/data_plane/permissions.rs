@@ -25,6 +25,9 @@ pub const TOPIC_AUTHORIZATION_FAILED: i16 = 29;
 /// Pseudo API key of an authorization query to Python. It has no response on the wire.
 pub const AUTHORIZATION_QUERY: i16 = -2;
 
+/// Pseudo API key of a query for the size of job queues. The body has the names of the topics, separated by commas.
+pub const QUEUE_SIZE_QUERY: i16 = -3;
+
 /// Size limit of all principals' decisions together. Clients can send arbitrary resource names, from many addresses.
 /// Above the limit, the principals with the most decisions are evicted until half of it is free.
 const DECISIONS_BYTES_MAX: usize = 32 * 1024 * 1024;
@@ -340,10 +343,30 @@ impl DataPlane {
 
     /// Suspends a request until `permit` is called.
     pub(super) fn hold_for_permission(&mut self, session_id: SessionId, request: NativeRequest, body: BytesMut) {
+        self.hold_for_query(session_id, request, AUTHORIZATION_QUERY, body);
+    }
+
+    /// Gives the Produce request that waits for a `QUEUE_SIZE_QUERY` its result. `permit` then resumes it.
+    pub fn set_full_queues(&mut self, session_id: SessionId, full_queues: Vec<(String, String)>) {
+        if let Some(session) = self.sessions.get_mut(&session_id)
+            && let Some(mut request) = session.take_held()
+        {
+            request.full_queues = Some(full_queues);
+            session.hold(request);
+        }
+    }
+
+    pub(super) fn hold_for_query(
+        &mut self,
+        session_id: SessionId,
+        request: NativeRequest,
+        api_key: i16,
+        body: BytesMut,
+    ) {
         debug_assert!(matches!(request.api_key, PRODUCE | FETCH));
         let query = ControlRequest {
             request_id: 0,
-            api_key: AUTHORIZATION_QUERY,
+            api_key,
             api_version: request.api_version,
             correlation_id: request.correlation_id,
             client_id: self.sessions.get(&session_id).map(|session| session.client_id.clone()),

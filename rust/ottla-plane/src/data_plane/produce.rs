@@ -3,7 +3,7 @@
 //! acks=1 waits until the log directory's writer has written the records. acks=all waits for the high watermark, which
 //! is equivalent on a single broker.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::ops::Range;
 
 use bytes::BytesMut;
@@ -15,7 +15,7 @@ use ottla_record::validate::{Origin, ValidatedBatch};
 use ottla_record::wire::Reader;
 
 use super::acknowledging::Acks;
-use super::permissions::{Action, TOPIC_AUTHORIZATION_FAILED};
+use super::permissions::{Action, QUEUE_SIZE_QUERY, TOPIC_AUTHORIZATION_FAILED};
 use super::validation::{Check, Checks as RecordChecks, Done, Effort, Job};
 use super::{DataPlane, Now, REQUEST_ITEMS_MAX, ServedPartition, SessionId, check_names};
 use crate::partition::Appended;
@@ -31,6 +31,7 @@ use crate::session::waiting::{Call, Candidate, Checked, PendingProduce, Prepared
 const NOT_LEADER_OR_FOLLOWER: i16 = 6;
 const INVALID_TOPIC_EXCEPTION: i16 = 17;
 const INVALID_REQUIRED_ACKS: i16 = 21;
+const POLICY_VIOLATION: i16 = 44;
 const TRANSACTIONAL_ID_AUTHORIZATION_FAILED: i16 = 53;
 
 /// Error message for transactional records without a transactional id. It is sent with
@@ -99,20 +100,29 @@ impl DataPlane {
             return;
         }
         let principal = self.principal(session_id);
-        let throttle_ms = self.charge_produced(session_id, request.frame.len(), now);
         let call = Call {
-            throttle_ms,
+            throttle_ms: 0,
             version,
             correlation_id: request.correlation_id,
             started_us: now.stopwatch_us,
             size_bytes: request.frame.len(),
         };
-        let (mut prepared, mut ranges) = self.prepare(&decoded, call, request.from_admin_client, principal);
+        let (mut prepared, mut ranges) = self.prepare(&decoded, call, &request, principal);
+        if request.full_queues.is_none()
+            && let Some(query) = self.query_for_queues(&prepared)
+        {
+            self.hold_for_query(session_id, request, QUEUE_SIZE_QUERY, query);
+            return;
+        }
+        prepared.call.throttle_ms = self.charge_produced(session_id, request.frame.len(), now);
         let (mut effort, mut is_transactional) = (Effort::default(), false);
         for (target, range) in prepared.targets.iter().zip(&ranges) {
             if let Some((entry, range)) = self.table.get(target.partition_id).zip(range.clone()) {
                 let (records, rules) = (&request.frame[range], &entry.attached.rules);
                 effort.add(records, |codec| rules.recompresses(codec));
+                if rules.is_queue {
+                    entry.partition.use_granted_bytes(records.len());
+                }
                 is_transactional = is_transactional || Check::is_transactional(records);
             }
         }
@@ -161,6 +171,16 @@ impl DataPlane {
         self.touch(session_id);
     }
 
+    /// Returns the query for the request's job queues that have used up their granted bytes, if there are any.
+    fn query_for_queues(&self, prepared: &PreparedProduce) -> Option<BytesMut> {
+        let entries = prepared.targets.iter().filter_map(|to| self.table.get(to.partition_id));
+        let names: BTreeSet<&str> = entries
+            .filter(|entry| entry.attached.rules.is_queue && !entry.partition.has_granted_bytes())
+            .map(|entry| &*entry.topic_partition.topic)
+            .collect();
+        (!names.is_empty()).then(|| BytesMut::from(Vec::from_iter(names).join(",").as_str()))
+    }
+
     /// Returns a log directory that the request writes to and whose write buffer is full, if any.
     fn full_log_dir(&self, request: &ProduceRequest<'_>, version: i16) -> Option<usize> {
         let is_full = |index: usize| self.log_dirs[index].tail_bytes() >= self.options.tail_max_bytes;
@@ -195,7 +215,7 @@ impl DataPlane {
         &self,
         request: &ProduceRequest<'_>,
         call: Call,
-        from_admin_client: bool,
+        native: &NativeRequest,
         principal: Option<PrincipalId>,
     ) -> (PreparedProduce, Vec<Option<Range<usize>>>) {
         let mut topics: Vec<TopicResponse> = Vec::with_capacity(request.topics.len());
@@ -213,7 +233,7 @@ impl DataPlane {
                 } else {
                     Err((TOPIC_AUTHORIZATION_FAILED, None))
                 };
-                let accepted = resolved.and_then(|id| match self.topic_error(request, &key, from_admin_client) {
+                let accepted = resolved.and_then(|id| match self.topic_error(request, &key, native) {
                     Some(refusal) => Err(refusal),
                     None => Ok(id),
                 });
@@ -263,17 +283,20 @@ impl DataPlane {
     }
 
     /// Returns the error that applies to all partitions of a topic, if any.
-    fn topic_error(
+    fn topic_error<'a>(
         &self,
         request: &ProduceRequest<'_>,
         key: &TopicKey,
-        from_admin_client: bool,
-    ) -> Option<(i16, Option<&'static str>)> {
+        native: &'a NativeRequest,
+    ) -> Option<(i16, Option<&'a str>)> {
         if !matches!(request.acks, -1..=1) {
             return Some((INVALID_REQUIRED_ACKS, None));
         }
-        let is_internal = self.table.name(key).is_some_and(|name| INTERNAL_TOPICS.contains(&name));
-        (is_internal && !from_admin_client).then_some((INVALID_TOPIC_EXCEPTION, None))
+        let name = self.table.name(key)?;
+        if let Some((_, message)) = native.full_queues.iter().flatten().find(|(topic, _)| topic == name) {
+            return Some((POLICY_VIOLATION, Some(message)));
+        }
+        (INTERNAL_TOPICS.contains(&name) && !native.from_admin_client).then_some((INVALID_TOPIC_EXCEPTION, None))
     }
 
     /// Splits the records off the frame and pairs them with their topic's validation rules.

@@ -24,6 +24,8 @@ pub struct ProduceRules {
     max_message_bytes: usize,
     max_decompressed_message_bytes: i32,
     compacted: bool,
+    /// Whether the topic is a job queue or its delay topic, whose size Python limits.
+    pub(super) is_queue: bool,
 }
 
 impl Default for ProduceRules {
@@ -39,6 +41,7 @@ impl Default for ProduceRules {
             max_message_bytes: 1_048_588,
             max_decompressed_message_bytes: i32::MAX,
             compacted: false,
+            is_queue: false,
         }
     }
 }
@@ -86,6 +89,7 @@ impl ProduceRules {
                 self.max_decompressed_message_bytes = value.parse().map_err(|_| refuse("a number of bytes"))?;
             }
             "cleanup.policy" => self.compacted = value.split(',').any(|word| word.trim() == "compact"),
+            "ottla.is.queue" => self.is_queue = value == "true",
             _ => return Ok(false),
         }
         Ok(true)

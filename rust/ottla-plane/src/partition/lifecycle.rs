@@ -143,6 +143,7 @@ impl Partition {
             path: Replaceable::new(path),
             is_internal,
             interest: Interest::default(),
+            queue: super::queue::QueueLimits::default(),
             maintenance: Mutex::default(),
             unfinished_swap: Mutex::default(),
         }))

@@ -103,7 +103,7 @@ impl Partition {
     pub fn delete_old_segments(&self, wall_ms: i64) -> Result<usize> {
         let _maintenance = lock(&self.maintenance);
         self.finish_swap()?;
-        let (closed, (mut active, active_segment), (config, log_start_offset), total_ms, high_watermark) = {
+        let (closed, (mut active, active_segment), (config, log_start_offset), total_ms, limit) = {
             let state = lock(&self.state);
             self.check_online(&state)?;
             let log = &state.log;
@@ -112,12 +112,15 @@ impl Partition {
                 size_bytes: u64::from(log.active.size_bytes),
                 newest_ms: Some(log.active.max_timestamp.timestamp).filter(|timestamp| *timestamp >= 0),
             };
+            // A queue's unfinished jobs may leave the disk only if they stay readable in the bucket.
+            let is_whole = state.remote.is_none() || state.is_kept_whole();
+            let limit = is_whole.then(|| self.retention_limit_of(&state));
             (
                 Closed::of(&state),
                 (active, Arc::clone(&log.active.segment)),
                 state.local_retention(self.dir.is_full()),
                 log.config.retention_ms,
-                state.high_watermark.offset,
+                state.high_watermark.offset.min(limit.unwrap_or(i64::MAX)),
             )
         };
         let config = &*config;
@@ -155,7 +158,7 @@ impl Partition {
                 anchored(&active_segment, active.newest_ms).or_else(|| self.modified_ms(&active_segment));
         }
         segments.push(active);
-        let count = count_deletable(&segments, config, log_start_offset, high_watermark, wall_ms);
+        let count = count_deletable(&segments, config, log_start_offset, limit, wall_ms);
         let expired_offset = segments[..count].last().map_or(0, |segment| segment.end_offset);
         let deletable_offset = lock(&self.state).deletable_offset(expired_offset);
         let count = segments[..count].partition_point(|segment| segment.end_offset <= deletable_offset);

@@ -59,6 +59,8 @@ pub struct NativeRequest {
     pub correlation_id: i32,
     /// Whether the client id is that of Kafka's internal admin client.
     pub from_admin_client: bool,
+    /// The topics that a full queue rejects, each with the error message. `None` until Python has checked the queues.
+    pub full_queues: Option<Vec<(String, String)>>,
     /// Header and body.
     pub frame: BytesMut,
     /// Where the body starts in `frame`.
@@ -352,6 +354,7 @@ impl Session {
                 api_version,
                 correlation_id,
                 from_admin_client,
+                full_queues: None,
                 frame,
                 body_position,
             })));

@@ -12,7 +12,8 @@ from typing import Any, Final
 
 from ottla._auth.jaas import SASL_MECHANISMS, parse_login
 from ottla._auth.principals import parse_kerberos_rules
-from ottla._common.topics import check_topic_name
+from ottla._common.queues import delay_topic
+from ottla._common.topics import BACKUP, check_topic_name
 from ottla._protocol.messages import alter_configs, incremental_alter_configs
 from ottla._protocol.messages.create_topics import CreatableTopicConfigs
 from ottla.broker.config import (
@@ -38,6 +39,7 @@ from ottla.broker.config.bucket import (
     TIERING_STATE,
     check_storage_change,
     check_topic_storage,
+    is_backed_up,
     tiering_state_after,
     with_default_storage,
 )
@@ -51,6 +53,14 @@ from ottla.broker.config.group import (
 )
 from ottla.broker.config.mirror import MIRROR_STATE, mirror_state
 from ottla.broker.config.protection import check_protection
+from ottla.broker.config.queues import (
+    QUEUE_KEYS,
+    changed_queue_settings,
+    check_queue_settings,
+    has_delay_topic,
+    needs_backup,
+    new_queue_settings,
+)
 from ottla.broker.controller.core.result import RECORDS_MAX, ControllerResult, Rejected
 from ottla.broker.metadata.core.delta import MetadataDelta
 from ottla.broker.metadata.core.features import ELR_VERSION_FEATURE, SHARE_VERSION_FEATURE
@@ -115,6 +125,16 @@ class ConfigurationControl:
             self._check_topic_configs(configs)
         return configs
 
+    def topic_overrides(self, topic: str) -> Mapping[str, str]:
+        return self._metadata.config(ResourceType.TOPIC, topic)
+
+    def new_queue_configs(self, topic: str, configs: Mapping[str, str], partitions: int) -> dict[str, str]:
+        """Return the settings that a new queue or delay topic gets in addition, or raise `Rejected`."""
+        try:
+            return new_queue_settings(topic, configs, partitions, self.topic_overrides)
+        except InvalidConfig as wrong:
+            raise Rejected(ErrorCode.INVALID_CONFIG, str(wrong)) from wrong
+
     def described_topic_configs(self, overrides: Mapping[str, str]) -> tuple[CreatableTopicConfigs, ...]:
         """Return the effective configuration of a new topic for the CreateTopics response."""
         config = self.effective_config()
@@ -173,6 +193,7 @@ class ConfigurationControl:
                 named = {config.name for config in wanted.configs}
                 # The kind of storage may come from the cluster's default, which the client does not know to repeat.
                 named |= {DISKLESS, *TIERING_STATE, *MIRROR_STATE, *with_default_storage({}, self._config)}
+                named.update(QUEUE_KEYS)  # a tool that replaces the settings must not turn a queue into a plain topic
                 unnamed = [name for name in self._metadata.config(*resource) if name not in named]
                 changes += [(name, Operation.DELETE, None) for name in unnamed]
                 records += self._altered(resource, changes, records_left=RECORDS_MAX - len(records))
@@ -248,17 +269,35 @@ class ConfigurationControl:
         self._check_configs(resource, after, changed=[name for name, _, _ in changes])
         if resource.type == ResourceType.TOPIC and resource.name not in self._metadata.topic_ids:
             raise Rejected(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, f"There is no topic named {resource.name}.")
+        added = self._queue_configs(resource.name, after) if resource.type == ResourceType.TOPIC else {}
+        after |= added
         # Broker settings are written even if unchanged, so that the broker reloads the files that they refer to.
         rewrite = resource.type == ResourceType.BROKER
         after |= tiering_state_after(resource.name, before, after) | mirror_state(before) if hidden else {}
         records = [
             ConfigRecord(resource_type=resource.type, resource_name=resource.name, name=name, value=after.get(name))
-            for name in dict.fromkeys([*(name for name, _, _ in changes), *hidden])
+            for name in dict.fromkeys([*(name for name, _, _ in changes), *hidden, *added])
             if after.get(name) != before.get(name) or (rewrite and name in after)
         ]
+        records += self._backup_of_delayed(resource.name, after) if resource.type == ResourceType.TOPIC else ()
         if len(records) > records_left:
             raise Rejected(ErrorCode.POLICY_VIOLATION, f"One request may change at most {RECORDS_MAX} keys.")
         return records
+
+    def _queue_configs(self, topic: str, after: Mapping[str, str]) -> dict[str, str]:
+        try:
+            return changed_queue_settings(topic, after, self.topic_overrides)
+        except InvalidConfig as wrong:
+            raise Rejected(ErrorCode.INVALID_CONFIG, str(wrong)) from wrong
+
+    def _backup_of_delayed(self, queue: str, after: Mapping[str, str]) -> list[ConfigRecord]:
+        """Return the record that backs a delay topic up, if its queue begins to use the bucket."""
+        name = delay_topic(queue)
+        overrides = self.topic_overrides(name)
+        if is_backed_up(name, overrides) or not has_delay_topic(queue, self.topic_overrides):
+            return []
+        record = ConfigRecord(resource_type=ResourceType.TOPIC, resource_name=name, name=BACKUP, value="true")
+        return [record] if needs_backup(queue, after, overrides) else []
 
     def _new_value(
         self, resource: ConfigResource, name: str, operation: Operation, value: str | None, current: str | None
@@ -318,7 +357,9 @@ class ConfigurationControl:
         if self._defaults is None or self._defaults[0] != config:
             self._defaults = config, {key.name: topic_setting(key, {}, config)[0] for key in DESCRIBED_TOPIC_KEYS}
         try:
-            check_topic_storage(validate_topic_configs(configs, effective=self._defaults[1]), config)
+            values = validate_topic_configs(configs, effective=self._defaults[1])
+            check_topic_storage(values, config)
+            check_queue_settings(values)
         except InvalidConfig as wrong:
             raise Rejected(ErrorCode.INVALID_CONFIG, str(wrong)) from wrong
 

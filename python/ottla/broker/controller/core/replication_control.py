@@ -13,6 +13,7 @@ from typing import Final
 from msgspec import Struct
 from msgspec.structs import replace
 
+from ottla._common.queues import delay_topic
 from ottla._common.topics import METADATA_TOPIC, check_topic_name, collision_key, is_internal
 from ottla._protocol.messages.create_partitions import (
     CreatePartitionsRequest,
@@ -35,6 +36,7 @@ from ottla._protocol.messages.delete_topics import (
 from ottla.broker.config import BrokerConfig, ResourceType
 from ottla.broker.config.bucket import DISKLESS, is_diskless
 from ottla.broker.config.mirror import base_epoch, first_epoch, is_read_only
+from ottla.broker.config.queues import has_delay_topic
 from ottla.broker.controller.core.cluster_control import ClusterControl
 from ottla.broker.controller.core.configuration_control import ConfigurationControl
 from ottla.broker.controller.core.placement import check_replicas, place_replicas
@@ -145,6 +147,7 @@ class ReplicationControl:
             if topic.replication_factor > 1 or (topic.replication_factor == -1 and not topic.assignments):
                 topic = replace(topic, replication_factor=1)  # the bucket gives the durability that was asked for
         assignment = self._assignment(topic)
+        configs |= self._configuration.new_queue_configs(topic.name, configs, len(assignment))
         topic_id, stored = topic_id or random_topic_id(self._random), {**configs, **(state or {})}
         records: list[MetadataRecord] = [TopicRecord(name=topic.name, topic_id=topic_id)]
         records += [
@@ -263,6 +266,10 @@ class ReplicationControl:
                 continue
             to_delete[topic.topic_id] = topic
             results.append(DeletableTopicResult(name=topic.name, topic_id=topic.topic_id))
+            if has_delay_topic(topic.name, self._configuration.topic_overrides):
+                # Delayed jobs belong to their queue, and must not reach a later topic of the same name.
+                delayed = self._metadata.topics[self._metadata.topic_ids[delay_topic(topic.name)]]
+                to_delete[delayed.topic_id] = delayed
         return ControllerResult(
             response=DeleteTopicsResponse(responses=tuple(results)),
             records=[*(RemoveTopicRecord(topic_id=each) for each in to_delete), *self._end_copies(to_delete.values())],

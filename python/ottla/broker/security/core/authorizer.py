@@ -9,13 +9,14 @@ Source of the rules: Kafka's `StandardAuthorizerData` and `Authorizer.authorizeB
 from __future__ import annotations
 
 import ipaddress
-from collections.abc import Collection, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from functools import lru_cache
 from typing import Final
 
 from msgspec import Struct
 
-from ottla._auth.acl import ANY_PRINCIPAL, WILDCARD, Acl, Operation, PatternType, Permission, describe_acl
+from ottla._auth.acl import ANY_PRINCIPAL, WILDCARD, Acl, Operation, PatternType, Permission, ResourceType, describe_acl
+from ottla._common.queues import DELAY_SUFFIX
 
 _IMPLY: Final[Mapping[int, frozenset[int]]] = {
     Operation.DESCRIBE: frozenset(
@@ -65,8 +66,10 @@ class Authorizer:
         *,
         super_users: Collection[str] = (),
         allow_everyone_if_no_acl_found: bool = False,
+        is_delay_topic: Callable[[str], bool] = lambda _topic: False,
     ) -> None:
         """Index the ACLs. `super_users` are principals such as `User:name`."""
+        self._is_delay_topic = is_delay_topic
         self.acls: Final = tuple(acls)
         self._super_users = frozenset(super_users)
         self._without_acl = NO_ACL_OPEN if allow_everyone_if_no_acl_found else NO_ACL
@@ -88,6 +91,14 @@ class Authorizer:
         """Authorize an operation on one resource. `host` is the client's IP address, and `name` is not a pattern."""
         if principal in self._super_users:
             return SUPER_USER
+        if name.endswith(DELAY_SUFFIX) and resource_type == ResourceType.TOPIC and self._is_delay_topic(name):
+            # The broker moves this topic's records to the queue, so only the queue's ACLs can allow a write.
+            of_queue = self._by_acls(principal, host, operation, resource_type, name.removesuffix(DELAY_SUFFIX))
+            if operation == Operation.WRITE or (operation == Operation.DESCRIBE and of_queue.is_allowed):
+                return of_queue
+        return self._by_acls(principal, host, operation, resource_type, name)
+
+    def _by_acls(self, principal: str, host: str, operation: int, resource_type: int, name: str) -> Decision:
         allowing, has_acls = None, False
         for acl in self._naming(resource_type, name):
             has_acls = True

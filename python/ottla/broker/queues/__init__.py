@@ -1,0 +1,1 @@
+"""Job queues: delayed jobs, the size limit, and retention that keeps unfinished jobs."""

@@ -1,0 +1,1 @@
+"""The sans-I/O part of job queues."""
