@@ -59,6 +59,11 @@ def delay_header(delay_ms: int, partition: int | None, timestamp_ms: int | None)
     return DELAY_HEADER, b"%d,%d,%d" % fields
 
 
+def redrive_group(queue: str) -> str:
+    """Return the group id and the transactional id with which a queue's dead letters are moved back."""
+    return f"{queue}.redrive"
+
+
 def queue_configs(queue: str, *, max_bytes: int | None = None) -> dict[str, str]:
     """Return the topic settings with which a queue is created."""
     configs = {QUEUE_GROUP: queue, "cleanup.policy": "delete", "unclean.leader.election.enable": "false"}

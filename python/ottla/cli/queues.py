@@ -11,7 +11,7 @@ from ottla.cli.completion import complete_queues
 from ottla.cli.options import BOOTSTRAP_DEFAULT, AsJson, Bootstrap
 from ottla.cli.output import print_done, print_json, print_notice, print_rows
 from ottla.client import Admin, QueueDescription
-from ottla.client._admin.queues import BACKOFF_MS, MAX_BACKOFF_MS
+from ottla.client._admin.queues import BACKOFF_MS, MAX_BACKOFF_MS, MAX_BYTES
 from ottla.console.formatting import counted, duration, size
 from ottla.errors import ErrorCode, KafkaError
 
@@ -43,8 +43,8 @@ def create(
         int | None, typer.Option(help="When a silent worker loses its jobs. The brokers' default is 30000.")
     ] = None,
     max_bytes: Annotated[
-        int | None, typer.Option(min=-1, help="Reject producers at this size of unfinished and delayed jobs.")
-    ] = None,
+        int, typer.Option(min=-1, help="Reject producers at this size of unfinished and delayed jobs. -1: no limit.")
+    ] = MAX_BYTES,
     if_not_exists: Annotated[bool, typer.Option("--if-not-exists", help="Succeed if the queue exists.")] = False,
     convert: Annotated[
         bool, typer.Option("--convert", help="Turn the topic of this name into a queue. Its records become jobs.")

@@ -448,6 +448,7 @@ class Queues(_Blocking[QueuesClient]):
     list_queues = _blocking(QueuesClient.list_queues)
     among = _blocking(QueuesClient.among)
     describe = _blocking(QueuesClient.describe)
+    dead_letters = _blocking(QueuesClient.dead_letters)
     redrive = _blocking(QueuesClient.redrive)
     delete = _blocking(QueuesClient.delete)
 

@@ -20,7 +20,7 @@ from ottla.client._admin.groups import GroupListing, PartitionLag
 from ottla.client._admin.mirrors import Mirror
 from ottla.client._admin.offsets import ListedOffset
 from ottla.client._admin.queue_descriptions import JobCounts, QueueDescription
-from ottla.client._admin.queues import BACKOFF_MS, MAX_BACKOFF_MS
+from ottla.client._admin.queues import BACKOFF_MS, MAX_BACKOFF_MS, MAX_BYTES
 from ottla.client._admin.redrive import Redriven
 from ottla.client._admin.replicas import Errors, Reassignment, ReplicaLogDir
 from ottla.client._admin.tokens import DelegationToken
@@ -1036,7 +1036,7 @@ class Queues:
         backoff_ms: int = BACKOFF_MS,
         max_backoff_ms: int = MAX_BACKOFF_MS,
         lock_duration_ms: int | None = None,
-        max_bytes: int | None = None,
+        max_bytes: int = MAX_BYTES,
         if_not_exists: bool = False,
         convert: bool = False,
     ) -> bool:
@@ -1051,7 +1051,8 @@ class Queues:
             max_backoff_ms: The value at which the wait stops doubling.
             lock_duration_ms: The time after which the jobs of a dead worker are redelivered. The brokers' default is
                 30 s. A live worker renews its locks, so this does not limit how long a job may run.
-            max_bytes: The size of unfinished and delayed jobs at which the queue rejects producers. -1 means no limit.
+            max_bytes: The size of unfinished and delayed jobs at which the queue rejects producers. The default
+                is 10 GiB, and -1 means no limit.
             if_not_exists: Leave an existing queue as it is, instead of raising. That needs only `Describe` on it.
             convert: Turn an existing topic of this name into the queue. Its records become jobs.
 
@@ -1086,6 +1087,15 @@ class Queues:
 
         Raises:
             KafkaError: `UNKNOWN_TOPIC_OR_PARTITION` or `INVALID_TOPIC_EXCEPTION` if there is no such queue.
+        """
+    def dead_letters(self, name: str, *, max_records: int = 20) -> list[ConsumerRecord]:
+        """Read a queue's latest dead letters, without moving them. Reading stops early at 16 MiB.
+
+        Returns:
+            Records of `dlq.NAME`, oldest first. Their headers `__dlq.errors.*` have the reason and the attempts.
+
+        Raises:
+            KafkaError: The dead-letter topic cannot be read.
         """
     def redrive(self, name: str, *, only: tuple[int, int] | None = None) -> Redriven:
         """Move a queue's dead letters back into it, with their keys, values and headers, for a new round of attempts.

@@ -14,7 +14,7 @@ from ottla._protocol.versions import ApiKey
 from ottla.client._admin.configs import ResourceType
 from ottla.client._admin.group_descriptions import SHARE
 from ottla.client._admin.queue_descriptions import QueueDescription, describe_queue
-from ottla.client._admin.redrive import Redriven, redrive, redrive_group
+from ottla.client._admin.redrive import Redriven, latest_letters, redrive
 from ottla.client._admin.service_topics import create_service_topic
 from ottla.client._admin.topics import NewTopic
 from ottla.client._producer.dead_letters import DEAD_LETTER_TOPIC
@@ -22,11 +22,13 @@ from ottla.client._results import check
 from ottla.errors import AuthorizationError, ErrorCode, KafkaError
 
 if TYPE_CHECKING:
+    from ottla._native import ConsumerRecord
     from ottla.client._admin.admin import Admin
 
 REPLICAS: Final = 3
 BACKOFF_MS: Final = 1_000
 MAX_BACKOFF_MS: Final = 300_000
+MAX_BYTES: Final = 10 << 30
 
 GROUP_OPTIONS: Final = {
     "max_attempts": "share.delivery.count.limit",
@@ -73,7 +75,7 @@ class QueuesClient:
         backoff_ms: int = BACKOFF_MS,
         max_backoff_ms: int = MAX_BACKOFF_MS,
         lock_duration_ms: int | None = None,
-        max_bytes: int | None = None,
+        max_bytes: int = MAX_BYTES,
         if_not_exists: bool = False,
         convert: bool = False,
     ) -> bool:
@@ -88,7 +90,8 @@ class QueuesClient:
             max_backoff_ms: The value at which the wait stops doubling.
             lock_duration_ms: The time after which the jobs of a dead worker are redelivered. The brokers' default is
                 30 s. A live worker renews its locks, so this does not limit how long a job may run.
-            max_bytes: The size of unfinished and delayed jobs at which the queue rejects producers. -1 means no limit.
+            max_bytes: The size of unfinished and delayed jobs at which the queue rejects producers. The default
+                is 10 GiB, and -1 means no limit.
             if_not_exists: Leave an existing queue as it is, instead of raising. That needs only `Describe` on it.
             convert: Turn an existing topic of this name into the queue. Its records become jobs.
 
@@ -245,6 +248,17 @@ class QueuesClient:
         """
         return await describe_queue(self._admin, name, await self._settings(name), timeout_ms)
 
+    async def dead_letters(self, name: str, *, max_records: int = 20) -> list[ConsumerRecord]:
+        """Read a queue's latest dead letters, without moving them. Reading stops early at 16 MiB.
+
+        Returns:
+            Records of `dlq.NAME`, oldest first. Their headers `__dlq.errors.*` have the reason and the attempts.
+
+        Raises:
+            KafkaError: The dead-letter topic cannot be read.
+        """
+        return await latest_letters(self._admin, name, max_records) if max_records > 0 else []
+
     async def redrive(self, name: str, *, only: tuple[int, int] | None = None) -> Redriven:
         """Move a queue's dead letters back into it, with their keys, values and headers, for a new round of attempts.
 
@@ -271,14 +285,14 @@ class QueuesClient:
             KafkaError: There is no such queue, or a topic could not be deleted.
         """
         group = (await self._settings(name))[queues.QUEUE_GROUP]
-        await self._network.refresh(parts := [queues.delay_topic(name), queues.dead_letter_topic(name)])
-        if found := [topic for topic in parts if topic in self._network.view.topics]:
-            await self._admin.topics.delete(found)
-        # The queue's own topic is the last one, so that an interrupted deletion can be repeated.
+        await self._network.refresh([dead := queues.dead_letter_topic(name)])
+        if dead in self._network.view.topics:
+            await self._admin.topics.delete([dead])
+        # This is the last topic, so that an interrupted deletion can be repeated. The controller adds the delay topic.
         await self._admin.topics.delete([name])
         if group == name:
             keys = [*_SAFE_GROUP, *GROUP_OPTIONS.values(), _DEAD_LETTERS]
             await self._admin.configs.alter(ResourceType.GROUP, name, dict.fromkeys(keys))
-        for group_id in name, redrive_group(name):
+        for group_id in name, queues.redrive_group(name):
             with suppress(KafkaError):
                 await self._admin.groups.delete(group_id)

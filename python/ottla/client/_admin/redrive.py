@@ -14,19 +14,22 @@ from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from ottla._common.dead_letters import origin_of
-from ottla._common.queues import dead_letter_topic
+from ottla._common.queues import dead_letter_topic, redrive_group
 from ottla._common.topic_partition import TopicPartition
 from ottla.client._admin.offsets import EARLIEST, LATEST
 from ottla.client._network.peek import EXPANDED_BYTES_MAX, fetch, records_of
 from ottla.client._network.thread import log
+from ottla.client._producer.dead_letters import letter_bytes
 from ottla.client._records import OffsetAndMetadata, ProducerRecord, known_timestamp
 from ottla.errors import AuthorizationError, ErrorCode, KafkaError
 
 if TYPE_CHECKING:
     from ottla._native import ConsumerRecord
     from ottla.client._admin.admin import Admin
+    from ottla.client._network.network import Network
     from ottla.client._producer.producer import Producer
 
+LISTED_BYTES_MAX: Final = 16 << 20
 BATCH_BYTES: Final = 16 << 10
 """A worker that takes one job of a compressed batch receives the whole batch."""
 
@@ -62,11 +65,6 @@ class DeadRange(NamedTuple):
         return OffsetAndMetadata(offset, metadata=",".join(str(at) for at in sorted(self.moved) if at > offset))
 
 
-def redrive_group(queue: str) -> str:
-    """Return the group id and the transactional id with which a queue is redriven."""
-    return f"{queue}.redrive"
-
-
 async def dead_ranges(admin: Admin, queue: str, *, is_moving: bool = False) -> dict[TopicPartition, DeadRange]:
     """Return the dead letters of a queue. Raises `KafkaError`."""
     (view,) = await admin.topics.describe([dead_letter_topic(queue)])
@@ -90,6 +88,36 @@ async def dead_ranges(admin: Admin, queue: str, *, is_moving: bool = False) -> d
             moved = frozenset(offset for offset in listed if start <= offset < end)
         found[at] = DeadRange(start, end, moved)
     return found
+
+
+async def latest_letters(admin: Admin, queue: str, max_records: int) -> list[ConsumerRecord]:
+    """See `QueuesClient.dead_letters`."""
+    found: list[ConsumerRecord] = []
+    left_bytes = LISTED_BYTES_MAX
+    for at, letters in (await dead_ranges(admin, queue)).items():
+        offset = max(letters.start, letters.end - max_records - len(letters.moved))
+        while offset < letters.end and left_bytes > 0:
+            records, offset = await _read(admin.network, at, offset)
+            found += [record for record in records if record.offset not in letters.moved]
+            left_bytes -= sum(letter_bytes(record.raw_key, record.raw_value, record.headers) for record in records)
+    return sorted(found, key=lambda record: record.timestamp_ms)[-max_records:]
+
+
+async def _read(network: Network, at: TopicPartition, offset: int) -> tuple[list[ConsumerRecord], int]:
+    """Return some records from an offset on, and the offset after them."""
+
+    async def once() -> tuple[list[ConsumerRecord], int]:
+        try:
+            data = await fetch(network, at, offset, bytes_max=EXPANDED_BYTES_MAX, read_committed=True)
+        except KafkaError:
+            await network.refresh([at.topic])
+            raise
+        records, end = records_of(at, offset, data)
+        if end <= offset:
+            raise KafkaError(ErrorCode.OFFSET_NOT_AVAILABLE, f"an open transaction holds back {at} at offset {offset}")
+        return records, end
+
+    return await network.retrying(once)
 
 
 async def redrive(admin: Admin, queue: str, only: tuple[int, int] | None) -> Redriven:
@@ -123,7 +151,7 @@ class _Mover:
     async def move_all(self, at: TopicPartition, letters: DeadRange) -> None:
         offset = letters.start
         while offset < letters.end:
-            records, offset = await self._read(at, offset)
+            records, offset = await _read(self._admin.network, at, offset)
             jobs = []
             for record in records:
                 if record.offset >= letters.end or record.offset in letters.moved:
@@ -134,30 +162,16 @@ class _Mover:
                     key, value, time_ms = record.raw_key, record.raw_value, known_timestamp(record.timestamp_ms)
                     await self._keeper.send(at.topic, value, key=key, headers=record.headers, timestamp_ms=time_ms)
             await self._keeper.flush()
-            await self._commit(jobs, at, letters.position(min(offset, letters.end)))
+            position = letters.position(min(offset, letters.end))
+            await self._commit(jobs, at, position)
+            offset = position.offset
         if letters.start == letters.end > 0:
             await self._delete(at, letters.start)  # an earlier redrive may have been interrupted before this
 
     async def move_one(self, at: TopicPartition, letters: DeadRange, offset: int) -> None:
-        records, _ = await self._read(at, offset)
+        records, _ = await _read(self._admin.network, at, offset)
         if records and records[0].offset == offset and (job := self._job(records[0])) is not None:
             await self._commit([job], at, letters._replace(moved=letters.moved | {offset}).position(letters.start))
-
-    async def _read(self, at: TopicPartition, offset: int) -> tuple[list[ConsumerRecord], int]:
-        network = self._admin.network
-
-        async def once() -> tuple[list[ConsumerRecord], int]:
-            try:
-                data = await fetch(network, at, offset, bytes_max=EXPANDED_BYTES_MAX, read_committed=True)
-            except KafkaError:
-                await network.refresh([at.topic])
-                raise
-            records, end = records_of(at, offset, data)
-            if end <= offset:
-                raise KafkaError(ErrorCode.OFFSET_NOT_AVAILABLE, f"{at} cannot be read at offset {offset} yet")
-            return records, end
-
-        return await network.retrying(once)
 
     def _job(self, letter: ConsumerRecord) -> ProducerRecord | None:
         """Restore a job, or count why it cannot be. It never goes to another topic, whatever the headers say."""
