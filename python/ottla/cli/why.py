@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 import sys
+from collections.abc import Collection
 from dataclasses import asdict
 from typing import TYPE_CHECKING, Annotated, Final
 
 import anyio
 import typer
 
+from ottla._common.queues import dead_letter_topic, delay_topic
 from ottla._common.terminal import printable
 from ottla.cli.clients import run_admin
-from ottla.cli.completion import complete_groups, complete_topics
+from ottla.cli.completion import complete_groups, complete_queues, complete_topics
 from ottla.cli.options import BOOTSTRAP_DEFAULT, AsJson, Bootstrap
 from ottla.cli.output import print_json, print_notice
 from ottla.client import Admin
@@ -32,8 +34,12 @@ Watch = Annotated[
 app = typer.Typer(add_completion=False, no_args_is_help=True, help="Diagnose a problem, and suggest a fix.")
 
 
+def _with_queue_parts(topics: Collection[str]) -> set[str]:
+    return {*topics, *map(delay_topic, topics), *map(dead_letter_topic, topics)}
+
+
 def _watch(
-    servers: str, seconds: float | None, *, topic: str | None = None, group: str | None = None
+    servers: str, seconds: float | None, *, topic: str | None = None, group: str | None = None, is_queue: bool = False
 ) -> ClusterSnapshot:
     """Poll one topic, one group with its topics, or the whole cluster: at least twice, if there is a controller."""
     from ottla.console.availability import require_controller
@@ -42,15 +48,19 @@ def _watch(
     async def main(admin: Admin) -> ClusterSnapshot:
         watcher = Watcher(admin, servers, is_thorough=True)
         if topic is not None:
-            watcher = Watcher(admin, servers, topics=[topic], groups=[], is_thorough=True)
+            topics = _with_queue_parts([topic]) if is_queue else [topic]
+            watcher = Watcher(admin, servers, topics=topics, groups=[], is_thorough=True)
         elif group is not None:
             await require_controller(admin, timeout_s=0)
-            lags = await admin.groups.lag(await admin.groups.describe(group))
-            read = {lag.partition.topic for lag in lags}
+            description = await admin.groups.describe(group)
+            read = {lag.partition.topic for lag in await admin.groups.lag(description)}
+            read = _with_queue_parts(read) if description.kind == "share" else read
             watcher = Watcher(admin, servers, topics=read, groups=[group], is_thorough=True)
         await watcher.poll()
         if topic is not None and topic not in watcher.snapshot.topics:
             raise admin.network.view.error_of(topic)
+        if topic is not None and is_queue and topic not in watcher.snapshot.queues and not watcher.snapshot.gaps:
+            await watcher.poll_queue(topic)  # raises if the topic is no queue
         is_late = any(g.lag_ms and g.state != "Empty" for g in watcher.snapshot.groups.values())
         watched_s = seconds if seconds is not None else LONG_S if is_late else SHORT_S
         if watched_s > SHORT_S and sys.stderr.isatty():
@@ -101,6 +111,32 @@ def group(
 
 
 @app.command()
+def queue(
+    name: Annotated[str, typer.Argument(help="The queue's name.", autocompletion=complete_queues)],
+    bootstrap_server: Bootstrap = BOOTSTRAP_DEFAULT,
+    watch: Watch = None,
+    as_json: AsJson = False,
+) -> None:
+    """Explain why a queue's jobs wait, fail or are rejected.
+
+    The exit status is 1 if the queue cannot be read in full.
+
+    Example: ottla why queue emails
+    """
+    from ottla.console.health import of_controller, of_partitions, of_transaction, worst_first
+
+    snapshot = _watch(bootstrap_server, watch, topic=name, is_queue=True)
+    state, now_ms = snapshot.queues.get(name), snapshot.seen_ms
+    found = [*of_controller(snapshot), *of_partitions(snapshot, snapshot.degraded, now_ms)]
+    found += [of_transaction(snapshot, transaction, now_ms) for transaction in snapshot.transactions.values()]
+    is_troubled = any(finding.severity == "bad" for finding in found)
+    found += [each for each in (state.findings if state else ()) if not (is_troubled and each.severity == "good")]
+    _print(worst_first(found), as_json=as_json, otherwise=f"Could not read the queue {name}.")
+    if state is None or state.description.errors:
+        raise typer.Exit(1)
+
+
+@app.command()
 def topic(
     name: Annotated[str, typer.Argument(help="TOPIC, or TOPIC:PARTITION.", autocompletion=complete_topics)],
     bootstrap_server: Bootstrap = BOOTSTRAP_DEFAULT,
@@ -135,7 +171,7 @@ def cluster(bootstrap_server: Bootstrap = BOOTSTRAP_DEFAULT, watch: Watch = None
     Example: ottla why cluster
     """
     snapshot = _watch(bootstrap_server, watch)
-    checked = "the parts that could be read" if snapshot.gaps else "brokers, replicas, transactions and groups"
+    checked = "the parts that could be read" if snapshot.gaps else "brokers, replicas, transactions, queues and groups"
     _print(snapshot.findings, as_json=as_json, otherwise=f"Found nothing wrong with {checked}.")
     leaders = (p.leader_id for state in snapshot.topics.values() for p in state.view.partitions.values())
     has_failed_disk = any(

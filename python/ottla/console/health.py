@@ -8,6 +8,7 @@ from dataclasses import replace
 from typing import Final
 
 from ottla._common.member_events import MemberChange
+from ottla._common.queues import redrive_group
 from ottla._common.terminal import printable
 from ottla._common.topic_partition import TopicPartition
 from ottla._common.topics import is_internal, is_service_topic
@@ -17,6 +18,7 @@ from ottla.console.availability import NO_CONTROLLER, REMEDY
 from ottla.console.bucket_health import of_bucket
 from ottla.console.formatting import counted, duration, number, size, some
 from ottla.console.mirror_health import of_mirrors
+from ottla.console.queue_health import of_share_group
 from ottla.console.snapshot import SEVERITIES, ClusterSnapshot, Finding, GroupState, OpenTransaction, Severity
 from ottla.errors import ErrorCode
 
@@ -60,6 +62,7 @@ def of_cluster(snapshot: ClusterSnapshot, now_ms: int) -> list[Finding]:
         *of_partitions(snapshot, snapshot.degraded, now_ms),
         *(of_transaction(snapshot, transaction, now_ms) for transaction in snapshot.transactions.values()),
         *(finding for group in snapshot.groups.values() for finding in group.findings if finding.group is not None),
+        *(finding for queue in snapshot.queues.values() for finding in queue.findings),
         *of_strays(snapshot),
         *of_unreplicated(snapshot),
     ]
@@ -245,7 +248,13 @@ def of_group(snapshot: ClusterSnapshot, group: GroupState, now_ms: int) -> list[
     """Explain why a group lags, is stuck or keeps rebalancing."""
     if group.description is None:
         return []
-    lagging = list(_of_lag(snapshot, group, group.description))
+    queues = [queue for queue in snapshot.queues.values() if queue.description.group_id == group.group_id]
+    if queues or group.group_id in map(redrive_group, snapshot.queues):
+        lagging = []
+    elif group.jobs is not None:  # its start offset says little: one slow record holds it back
+        lagging = [*_of_missed(group), *of_share_group(group, group.jobs, len(group.description.members))]
+    else:
+        lagging = [*_of_missed(group), *_of_lag(snapshot, group, group.description)]
     own = [*lagging, *_of_membership(group, group.description, now_ms)]
     found = [replace(finding, group=group.group_id) for finding in own]
     for lag in group.lags:
@@ -255,7 +264,8 @@ def of_group(snapshot: ClusterSnapshot, group: GroupState, now_ms: int) -> list[
     topics = {lag.partition.topic for lag in group.lags} | {t for m in group.description.members for t in m.topics}
     degraded = {name: snapshot.degraded[name] for name in sorted(topics & snapshot.degraded.keys())}
     found += [finding for finding in of_partitions(snapshot, degraded, now_ms) if finding.severity == "bad"]
-    if not lagging and all(finding.severity == "note" for finding in found):
+    found += [finding for queue in queues for finding in queue.findings]
+    if not (lagging or queues) and all(finding.severity == "note" for finding in found):
         behind = f"It is {counted(group.lag, 'record')} and {duration(group.lag_ms)} behind."
         why = behind if group.lag else "It has no lag." if group.known_lag == 0 else "It has no offsets."
         found.append(Finding("good", f"Group {group.group_id} is healthy", why, group=group.group_id))
@@ -266,7 +276,7 @@ def _of_membership(group: GroupState, description: GroupDescription, now_ms: int
     name, members = group.group_id, description.members
     recent = [e for e in group.events if e.time_ms > now_ms - RECENT_MS and e.change != MemberChange.JOINED]
     removed = [event for event in recent if event.change in REMOVALS]
-    if recent:
+    if recent and (removed or group.kind != "share"):  # no member of a share group waits for a rebalance
         told = sorted({*recent[-3:], *removed[-2:]}, key=lambda event: -event.time_ms)
         why = "\n".join(
             f"{duration(now_ms - e.time_ms)} ago {printable(e.client_id)} at {e.client_host.lstrip('/')} "
@@ -274,7 +284,7 @@ def _of_membership(group: GroupState, description: GroupDescription, now_ms: int
             for e in told
         )
         remedy = _REMEDIES.get((removed or recent)[-1].change, "")
-        if len({event.time_ms // 2000 for event in recent}) >= STORM:
+        if group.kind != "share" and len({event.time_ms // 2000 for event in recent}) >= STORM:
             what = f"Group {name} keeps rebalancing: {len(recent)} changes in {duration(now_ms - recent[0].time_ms)}"
             yield Finding("warning", what, why, remedy)
         elif removed:
@@ -300,11 +310,15 @@ def _connector_remedy(group_id: str) -> str | None:
     return f"If it is the connector {name}'s, `ottla connect status` says whether its tasks are failed or stalled."
 
 
-def _of_lag(snapshot: ClusterSnapshot, group: GroupState, description: GroupDescription) -> Iterator[Finding]:
-    name, total, lags = group.group_id, group.lag, group.lags
+def _of_missed(group: GroupState) -> Iterator[Finding]:
+    name, lags = group.group_id, group.lags
     if lost := [lag.partition for lag in lags if lag.committed is not None and lag.committed < lag.log_start_offset]:
         why = "They were deleted before the group read them. Its consumers continue by auto.offset.reset."
         yield Finding("bad", f"Group {name} missed records of {some(lost)}", why, "Raise retention.ms, or read faster.")
+
+
+def _of_lag(snapshot: ClusterSnapshot, group: GroupState, description: GroupDescription) -> Iterator[Finding]:
+    name, total, lags = group.group_id, group.lag, group.lags
     if lags and all(lag.committed is None for lag in lags):
         yield Finding("note", f"Group {name} has committed no offsets", "Its lag is not known before a member commits.")
     if not total or group.lag_ms == 0:

@@ -7,6 +7,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final, Literal
 
+from ottla._common.dead_letters import Origin
 from ottla._common.member_events import MemberChange
 from ottla._common.topic_partition import TopicPartition
 from ottla._protocol.messages.describe_groups import MemberEvent
@@ -14,9 +15,11 @@ from ottla._protocol.messages.describe_log_dirs import BucketUse, DescribeLogDir
 from ottla.client import (
     Broker,
     GroupDescription,
+    JobCounts,
     Mirror,
     PartitionLag,
     ProducerState,
+    QueueDescription,
     QuorumDescription,
     Reassignment,
     TopicView,
@@ -41,6 +44,7 @@ class Finding:
     command: str = ""
     topic: str | None = None
     group: str | None = None
+    queue: str | None = None
 
 
 @dataclass(slots=True)
@@ -95,6 +99,8 @@ class GroupState:
     """For a Streams application, the `application.server` of each instance."""
     description: GroupDescription | None = None
     lags: Sequence[PartitionLag] = ()
+    jobs: JobCounts | None = None
+    """For a share group of Ottla's brokers that is no queue, its unfinished records by state."""
     waits_ms: dict[TopicPartition, int] = field(default_factory=dict)
     """The age of the oldest uncommitted record, for the partitions where it was fetched."""
     timestamps_ms: dict[tuple[TopicPartition, int], int] = field(default_factory=dict)
@@ -176,6 +182,21 @@ class GroupState:
         ]
 
 
+@dataclass(slots=True)
+class QueueState:
+    description: QueueDescription
+    waiting_history: Series = field(default_factory=Series)
+    last_death: Origin | None = None
+    """What the latest dead letter says, if it could be read."""
+    last_death_ms: int = 0
+    findings: Sequence[Finding] = ()
+    seen_ms: int = 0
+
+    @property
+    def severity(self) -> str:
+        return self.findings[0].severity if self.findings else "good"
+
+
 @dataclass(frozen=True, slots=True)
 class OpenTransaction:
     """The transaction that holds a partition's last stable offset back."""
@@ -220,6 +241,7 @@ class ClusterSnapshot:
     rate: Series = field(default_factory=Series)
     """Records per second, excluding internal topics."""
     groups: dict[str, GroupState] = field(default_factory=dict)
+    queues: dict[str, QueueState] = field(default_factory=dict)
     transactions: dict[TopicPartition, OpenTransaction] = field(default_factory=dict)
     findings: list[Finding] = field(default_factory=list)
     trouble: str | None = None

@@ -16,6 +16,7 @@ from typing import Any, Final
 import anyio
 
 from ottla._common.batch_times import PEEK_BYTES, first_timestamp_ms, record_share
+from ottla._common.dead_letters import origin_of
 from ottla._common.topic_partition import TopicPartition
 from ottla._protocol.messages.describe_groups import DescribeGroupsRequest
 from ottla._protocol.messages.describe_log_dirs import DescribeLogDirsRequest
@@ -26,10 +27,12 @@ from ottla.console import health
 from ottla.console.availability import check_availability
 from ottla.console.bucket_health import stored_bytes
 from ottla.console.history import Series
-from ottla.console.snapshot import ClusterSnapshot, GroupState, OpenTransaction, TopicState
+from ottla.console.queue_health import of_queue
+from ottla.console.snapshot import ClusterSnapshot, GroupState, OpenTransaction, QueueState, TopicState
 from ottla.errors import ErrorCode, KafkaError
 
 REQUEST_TIMEOUT_MS: Final = 5_000
+QUEUE_TIMEOUT_MS: Final = 4_000
 NO_CONTROLLER_S: Final = 0.3
 """Without a controller, the time for reading what the remaining brokers know."""
 INTERVAL_S: Final = 2.0
@@ -86,6 +89,9 @@ class Watcher:
         """The last stable offsets of the previous round."""
         self._explained_ms: dict[TopicPartition, int] = {}
         self._requested_ms: dict[str, int] = {}
+        self._queue_names: list[str] = []
+        self._listed_topics: set[str] = set()
+        """The topics among which `_queue_names` were found."""
 
     async def run(self, interval_s: float = INTERVAL_S) -> None:
         """Poll until cancelled. If the cluster is unreachable, record the error in `snapshot.trouble` and retry."""
@@ -121,6 +127,7 @@ class Watcher:
             ("reassignments", self._poll_reassignments),
             ("log directories", self._poll_log_dirs),
             ("transactions", self._poll_transactions),
+            ("queues", self._poll_queues),
             ("groups", self._poll_groups),
         ):
             if name in self.skipped:
@@ -263,6 +270,39 @@ class Watcher:
     async def _timestamp_ms(self, partition: TopicPartition, offset: int) -> int | None:
         return first_timestamp_ms((await fetch(self._network, partition, offset, bytes_max=PEEK_BYTES)).records or b"")
 
+    async def _poll_queues(self) -> None:
+        """Describe queues within the same time budget as groups, least recently described first."""
+        snapshot = self.snapshot
+        if self._rounds % SLOW_EVERY == 0 or self._listed_topics != snapshot.topics.keys():
+            topics = set(snapshot.topics)
+            self._queue_names, self._listed_topics = await self._admin.queues.among(topics), topics
+        snapshot.queues = known = {name: snapshot.queues[name] for name in self._queue_names if name in snapshot.queues}
+        deadline_s = anyio.current_time() + GROUPS_FOR_S
+        for name in sorted(self._queue_names, key=lambda name: known[name].seen_ms if name in known else 0):
+            try:
+                has_failed = bool((await self.poll_queue(name)).description.errors)
+            except KafkaError as error:
+                if error.code not in (ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, ErrorCode.INVALID_TOPIC_EXCEPTION):
+                    raise
+                continue  # it has just been deleted
+            if anyio.current_time() > deadline_s and (has_failed or not self._is_thorough):
+                break
+
+    async def poll_queue(self, name: str) -> QueueState:
+        """Describe a queue and check its health now. Raises `KafkaError` if there is no such queue."""
+        description = await self._admin.queues.describe(name, timeout_ms=QUEUE_TIMEOUT_MS)
+        queue = self.snapshot.queues.setdefault(name, QueueState(description))
+        if description.dead and (description.dead != queue.description.dead or not queue.last_death_ms):
+            # The console may be authorized to describe a topic but not to read it.
+            with anyio.move_on_after(GROUPS_FOR_S), suppress(KafkaError):
+                for letter in await self._admin.queues.dead_letters(name, max_records=1):
+                    queue.last_death, queue.last_death_ms = origin_of(letter.headers), letter.timestamp_ms
+        queue.description, queue.seen_ms = description, now_ms()
+        if description.jobs is not None:
+            queue.waiting_history.add(queue.seen_ms, description.jobs.waiting)
+        queue.findings = health.worst_first(of_queue(self.snapshot, queue, queue.seen_ms))
+        return queue
+
     async def _poll_groups(self) -> None:
         snapshot = self.snapshot
         if self._groups is not None:
@@ -306,14 +346,16 @@ class Watcher:
             (described,) = (
                 await self._network.send(description.coordinator_id, ApiKey.DESCRIBE_GROUPS, request)
             ).groups
-            lags = await self._admin.groups.lag(description)
+            lags, jobs = await self._admin.groups.lag(description), None
+            if description.kind == "share" and lags and name not in self.snapshot.queues:
+                jobs = await self._admin.groups.job_counts(name, [lag.partition for lag in lags])
         except KafkaError:
             self._network.invalidate_coordinator(name)
             raise
         group = self.snapshot.groups.setdefault(name, GroupState(name))
         if requested_s < group.requested_s:  # a later request has already completed
             return group
-        group.requested_s = requested_s
+        group.requested_s, group.jobs = requested_s, jobs
         group.on_described(
             description, lags, described.member_events if described.has_member_events else None, now_ms()
         )

@@ -207,7 +207,17 @@ def test_acls_decide_what_each_session_sees_and_does(site: Site) -> None:
     with site.browser("admin") as admin, site.browser("ann") as ann:
         wait_until(lambda: "payroll" in send(admin, "/topics").text and "/topics/open" in send(ann, "/topics").text)
         assert "salary" in send(admin, "/topics/payroll/messages").text
-        for path in ("/", "/topics", "/groups", "/brokers", "/find?q=pay", "/security", "/schemas", "/transactions"):
+        for path in (
+            "/",
+            "/topics",
+            "/groups",
+            "/queues",
+            "/brokers",
+            "/find?q=pay",
+            "/security",
+            "/schemas",
+            "/transactions",
+        ):
             page = send(ann, path)
             assert (page.status_code, re.findall("payroll|User:ops|/data", page.text)) == (200, []), path
         assert "salary" not in send(ann, "/topics/payroll/messages").text

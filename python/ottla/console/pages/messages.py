@@ -6,6 +6,7 @@ import base64
 import json
 import re
 from collections.abc import Mapping
+from contextlib import suppress
 from itertools import islice
 from typing import Any, Final
 
@@ -13,8 +14,11 @@ from anyio import to_thread
 from starlette.requests import Request
 from starlette.responses import Response
 
+from ottla._common.dead_letters import Origin, origin_of
 from ottla._common.extras import MissingExtra
+from ottla._common.queues import dead_letter_topic
 from ottla._common.topic_partition import TopicPartition
+from ottla._common.topics import is_service_topic
 from ottla._schemas.lookup import Schemas
 from ottla.client import EARLIEST, LATEST, ConsumerRecord, SecuritySettings
 from ottla.client.lowlevel import list_offsets
@@ -139,8 +143,12 @@ def _exported(record: ConsumerRecord) -> dict[str, Any]:
 
 
 async def _record(site: Site, request: Request) -> tuple[TopicState, ConsumerRecord]:
-    topic = await topic_named(site, name_of(request))
     index, offset = integer(request.path_params, "partition", 0), integer(request.path_params, "offset", 0, bits=62)
+    return await _record_at(site, name_of(request), index, offset)
+
+
+async def _record_at(site: Site, name: str, index: int, offset: int) -> tuple[TopicState, ConsumerRecord]:
+    topic = await topic_named(site, name)
     async with site.request_slot():
         ranges = {p: range(offset, offset + 1) for p, r in (await ranges_of(site, topic, index)).items() if offset in r}
         found = await search(site.admin.network, ranges, lambda _: True, limit=1)
@@ -161,13 +169,55 @@ async def message(site: Site, request: Request) -> Response:
     decoder = Decoder(site.options.schemas)
     record = await decoder.decode(record)
     found: dict[str, Any] = {"record": record, "problem": decoder.problem, "schema_id": decoder.schema_id}
-    return site.page(request, "message.html", topic=topic, **found)
+    return site.page(request, "message.html", topic=topic, origin=_origin(record), **found)
+
+
+def _origin(record: ConsumerRecord) -> Origin | None:
+    origin = origin_of(record.headers)
+    return origin if origin is not None and origin.topic != record.topic else None
 
 
 async def send_again(site: Site, request: Request) -> Response:
-    """Produce a record's bytes again to the same partition."""
+    """Produce a record's bytes again to the same partition, or return a dead letter to its origin."""
     _, record = await _record(site, request)
-    return await _send(site, request, record.value, key=record.key, headers=record.headers, partition=record.partition)
+    if (origin := _origin(record)) is not None:
+        return await _return_to_origin(site, request, record, origin)
+    fields = {"key": record.key, "headers": record.headers, "partition": record.partition}
+    return await _send(site, request, record.topic, record.value, **fields)
+
+
+async def _return_to_origin(site: Site, request: Request, letter: ConsumerRecord, origin: Origin) -> Response:
+    if origin.offset is None:
+        raise PageError(409, "This record has never been in a topic. Use Replay on the page of its connector.")
+    topic = await topic_named(site, origin.topic[:300])
+    name, headers = topic.view.name, origin.headers
+    if topic.view.is_internal or is_service_topic(name):  # whoever wrote the letter has chosen this name
+        raise PageError(403, f"The letter names the internal topic {name} as its origin.")
+    if headers is not None and letter.topic == dead_letter_topic(name):
+        async with site.request_slot():
+            if await site.admin.queues.among([name, letter.topic]):
+                await site.admin.queues.redrive(name, only=(letter.partition, letter.offset))
+                return site.done(request, f"Returned to the queue {name}.", go=f"/queues/{name}")
+    if headers is None:
+        original = await _original(site, letter, origin)
+        letter, headers = original, original.headers
+    partition = origin.partition if origin.partition in topic.view.partitions else None
+    return await _send(site, request, name, letter.value, key=letter.key, headers=headers, partition=partition)
+
+
+async def _original(site: Site, letter: ConsumerRecord, origin: Origin) -> ConsumerRecord:
+    """Read the record of a dead letter that lacks its headers, or all its content. May raise `PageError`."""
+    with suppress(PageError, BadInput):
+        _, found = await _record_at(site, origin.topic, origin.partition or 0, origin.offset or 0)
+        # In a topic that was created again, the offset belongs to another record.
+        if (letter.key, letter.value) == (found.key, found.value):
+            return found
+        if letter.key is None and letter.value is None and found.timestamp_ms <= letter.timestamp_ms:
+            return found
+    text = (
+        f"{origin.topic} no longer has the record, and this letter is not a complete copy of it. Nothing was written."
+    )
+    raise PageError(410, text)
 
 
 async def produce(site: Site, request: Request) -> Response:
@@ -182,7 +232,9 @@ async def produce(site: Site, request: Request) -> Response:
             await to_thread.run_sync(_encoded, schemas, f"{topic.view.name}-{part}", text, abandon_on_cancel=True)
             for part, text in (("key", key), ("value", value))
         ]
-    return await _send(site, request, value, key=key, headers=headers, partition=None if index < 0 else index)
+    return await _send(
+        site, request, topic.view.name, value, key=key, headers=headers, partition=None if index < 0 else index
+    )
 
 
 def _encoded(schemas: Schemas, subject: str, text: bytes | None) -> bytes | None:
@@ -197,15 +249,15 @@ def _encoded(schemas: Schemas, subject: str, text: bytes | None) -> bytes | None
         raise PageError(503, f"Nothing was written: {error}.") from None
 
 
-async def _send(site: Site, request: Request, value: bytes | None, **fields: Any) -> Response:
+async def _send(site: Site, request: Request, topic: str, value: bytes | None, **fields: Any) -> Response:
     from ottla.client import Producer
 
     security: SecuritySettings = {} if site.user is None else site.user.security
     async with site.request_slot(), Producer(site.snapshot.servers, client_id=CLIENT_ID, **security) as producer:
         try:
-            written = await producer.send_and_wait(name_of(request), value, **fields)
+            written = await producer.send_and_wait(topic, value, **fields)
         except AuthorizationError as error:
-            raise PageError(403, f"Producing needs Write on the topic {name_of(request)} ({error}).") from error
+            raise PageError(403, f"Producing needs Write on the topic {topic} ({error}).") from error
     return site.done(request, f"Written to {written.topic}-{written.partition} at offset {written.offset}.")
 
 
