@@ -27,6 +27,7 @@ nav:
       - how-to.md
       - Develop:
           - Python client: client.md
+          - Job queues: queues.md
           - Testing: testing.md
           - Schemas: schemas.md
           - Schema registry: registry.md

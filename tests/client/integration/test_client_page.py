@@ -1,4 +1,4 @@
-"""The examples of docs/client.md and docs/other-clients.md run and print what they say."""
+"""The examples of docs/client.md, docs/other-clients.md and docs/queues.md run and print what they say."""
 
 from __future__ import annotations
 
@@ -10,7 +10,8 @@ import pytest
 
 from ottla.testing.broker import EmbeddedBroker
 
-PAGE = "".join((Path(__file__).parents[3] / "docs" / name).read_text() for name in ("client.md", "other-clients.md"))
+NAMES = ("queues.md", "client.md", "other-clients.md")
+PAGE = "".join((Path(__file__).parents[3] / "docs" / name).read_text() for name in NAMES)
 EXAMPLES = re.findall(r"(?s)^## ([^\n]+)|```python\n(.*?)```", PAGE, re.MULTILINE)
 
 
@@ -25,6 +26,7 @@ def examples() -> Iterator[object]:
 @pytest.fixture(scope="module")
 def servers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     with EmbeddedBroker(tmp_path_factory.mktemp("page") / "d") as broker:
+        broker.admin.queues.create("emails")  # the command with which queues.md starts
         yield broker.bootstrap_servers
 
 
