@@ -8,7 +8,7 @@ from collections.abc import Iterator
 import anyio
 import pytest
 
-from ottla.client import Admin, NewTopic, Producer, ShareConsumer, sync
+from ottla.client import Admin, ConsumerRecord, NewTopic, Producer, ShareConsumer, sync
 from ottla.client._admin.configs import ResourceType
 from ottla.errors import ErrorCode, KafkaError
 from tests.kit.any_broker import any_broker
@@ -153,6 +153,31 @@ async def test_members_share_one_partition(servers: str, queue: str) -> None:
                 for consumer in (one, other):
                     found += [int(r.value or b"") for r in await consumer.poll(100, max_records=2)]
         assert sorted(found) == list(range(10))
+
+
+@pytest.mark.parametrize("anyio_backend", ["asyncio"])
+async def test_run_retries_a_failed_job_while_another_runs(servers: str, queue: str) -> None:
+    done: dict[int, int] = {}
+    others_are_done = anyio.Event()
+
+    async def handle(job: ConsumerRecord[bytes, bytes]) -> None:
+        number = int(job.value or b"")
+        if number == 0:
+            await others_are_done.wait()
+            await consumer.renew(job)
+            consumer.request_stop()
+        elif number == 5 and consumer.delivery_count(job) == 1:
+            raise ValueError
+        done[number] = consumer.delivery_count(job)
+        if len(done) == 9:
+            others_are_done.set()
+
+    async with sharing(servers, queue) as consumer:
+        await consumer.subscribe(queue)
+        with anyio.fail_after(30):
+            await consumer.run(handle, concurrency=4)
+        await consumer.commit()
+    assert done == {number: 1 + (number == 5) for number in range(10)}
 
 
 def test_without_an_event_loop(servers: str) -> None:

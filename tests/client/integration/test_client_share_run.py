@@ -20,6 +20,8 @@ import pytest
 import ottla
 from ottla import client
 from ottla.client import ConsumerRecord
+from ottla.client._consumer import share_reader
+from ottla.client._consumer.core.share_session import ShareSession
 from ottla.client.sync import Producer, ShareConsumer
 from ottla.errors import KafkaError
 from ottla.testing.embedded_cluster import EmbeddedCluster
@@ -160,7 +162,7 @@ def test_a_job_outlasts_its_lock_while_its_handler_blocks_the_event_loop(cluster
 
 
 def test_one_request_for_each_job(cluster: EmbeddedCluster, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("ottla.client._consumer.share_reader.ACKNOWLEDGE_S", 5.0)
+    monkeypatch.setattr(share_reader, "ACKNOWLEDGE_S", 5.0)
     queue = queue_of(cluster, partitions=1, jobs=30)
     with closing(worker(cluster, queue, fetch_max_wait_ms=20_000)) as consumer:
         consumer.run(lambda job: job.value == b"29" and consumer.request_stop(), concurrency=1)
@@ -178,6 +180,25 @@ def test_a_waiting_fetch_holds_back_neither_an_acknowledgement_nor_closing(clust
         wait_until(lambda: lag(cluster, queue) == 1)
     assert isinstance(waiting.exception(), client.ClosedClient)
     assert remaining(cluster, queue, 1) == {0: 2}
+
+
+def test_at_apache_kafka_a_short_fetch_ends_before_the_next_request(
+    cluster: EmbeddedCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(share_reader, "OTTLA_APIS", (-1,))
+    queue, overlaps, build = queue_of(cluster, partitions=1, jobs=1), list[bool](), ShareSession.acknowledge_request
+
+    def note(session: ShareSession, now_s: float, *, may_close: bool) -> object:
+        overlaps.append(session.in_fetch is not None)
+        return build(session, now_s, may_close=may_close)
+
+    monkeypatch.setattr(ShareSession, "acknowledge_request", note)
+    with ThreadPoolExecutor(1) as thread, closing(worker(cluster, queue, fetch_max_wait_ms=600_000)) as consumer:
+        jobs = consumer.acquire(timeout_ms=20_000)
+        thread.submit(consumer.acquire, timeout_ms=600_000)
+        wait_until(lambda: any(leader.asked for leader in consumer._core._reader._leaders.values()))
+        consumer.renew(*jobs)
+        assert overlaps == [False]
 
 
 def test_a_handler_that_hangs_is_reported_and_its_partitions_go_to_others(
@@ -234,11 +255,15 @@ def test_a_new_subscription_returns_no_job_of_the_old_one(cluster: EmbeddedClust
         assert [job.topic for job in consumer.poll(20_000)] == [new]
 
 
-def test_a_lost_acknowledgement_is_sent_again_and_other_jobs_keep_their_locks(cluster: EmbeddedCluster) -> None:
+@pytest.mark.parametrize("error", [None, "REQUEST_TIMED_OUT"])
+def test_a_lost_acknowledgement_is_sent_again_and_other_jobs_keep_their_locks(
+    cluster: EmbeddedCluster, error: str | None
+) -> None:
     queue = queue_of(cluster, partitions=1, jobs=2)
     with closing(worker(cluster, queue)) as consumer:
         jobs = consumer.acquire(2, timeout_ms=20_000)
-        fault = cluster.brokers[1].faults.drop("ShareAcknowledge")
+        faults = cluster.brokers[1].faults
+        fault = faults.fail("ShareAcknowledge", error) if error else faults.drop("ShareAcknowledge")
         for job in reversed(jobs):
             consumer.accept(job)
             consumer.commit()

@@ -20,6 +20,7 @@ from ottla.client._consumer.share_reader import ShareOptions, ShareReader
 from ottla.client._consumer.share_running import JobRunner
 from ottla.client._names import topic_names
 from ottla.client._network.errors import ConnectionLost
+from ottla.client._network.forks import raise_forked
 from ottla.client._network.signal import Event, checkpoint
 from ottla.client._network.thread import client_thread, locked, log, on_client_thread
 from ottla.client._records import K, V
@@ -248,6 +249,7 @@ class ShareConsumer(Client, Generic[K, V]):
 
     async def _poll(self, limit: int, timeout_s: float) -> list[ConsumerRecord[K, V]]:
         if self._polled:
+            _ = self.network  # raises if the client is not open
             if self._is_explicit and (count := sum(id(record) in self._returned for record in self._polled)):
                 raise RuntimeError(f"{count} records are unacknowledged: accept, release or reject them first")
             self._accept_polled()
@@ -324,6 +326,8 @@ class ShareConsumer(Client, Generic[K, V]):
 
     @locked
     def _acknowledge(self, outcome: Acknowledgement, records: Collection[ConsumerRecord[Any, Any]]) -> None:
+        if self._is_inherited:
+            raise_forked()
         if not records:
             return
         for record in records:

@@ -1,7 +1,8 @@
 """A share consumer's work on the client thread: fetches, acknowledgements and the renewal of locks.
 
 Application threads change the state under the client thread's lock, and `_send` then starts the requests that are due.
-Requests use callbacks, because a task for each would cost more than the rest of a short job.
+A worker's thread writes its next fetch itself, and responses go to callbacks: waking the client thread, or a task for
+each request, would cost more than the rest of a short job.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ from typing import Any, Final
 
 import anyio
 
-from ottla._protocol.versions import ApiKey
+from ottla._protocol.versions import OTTLA_APIS, ApiKey
 from ottla.client._consumer.core.share_membership import ShareMembership
 from ottla.client._consumer.core.share_session import MOVED, Acknowledgement, Acquired, Place, ShareRoutes, ShareSession
 from ottla.client._consumer.core.share_turns import Turn, plan_fetches
@@ -36,6 +37,8 @@ ACKNOWLEDGE_S: Final = 0.005
 """How long an acknowledgement waits for a fetch that could carry it."""
 FETCH_S: Final = 0.02
 """A fetch that takes longer is waiting for records, so acknowledgements do not wait for its response."""
+HOLDING_WAIT_MS: Final = 100
+"""The longest wait of a fetch at Apache Kafka while records are held: nothing can be sent before its response."""
 OVERDUE_S: Final = 2.0
 """How long other leaders wait for one whose response is late."""
 SHORT_POLL_S: Final = 0.1
@@ -65,6 +68,8 @@ class _Leader(Turn):
     asked: int = 0
     """The number of records that the fetch in flight may acquire."""
     overdue_s: float = 0.0
+    may_overlap: bool = False
+    """Whether a request may follow a fetch in flight. Apache Kafka would fail the fetch, and keep its locks."""
     has_fetch_arrived: bool = False
     """Whether a later request has shown that the leader has received the fetch in flight."""
     is_connecting: bool = False
@@ -114,7 +119,7 @@ class ShareReader:
         self._membership.topics, self._active_s = topics, time.monotonic()
         self.buffer.release_except(topics, self._active_s)
         self._member.on_changed()
-        self.send_soon()
+        self._send()
 
     def on_error(self, error: Exception) -> None:
         """Make the next `take` raise an error."""
@@ -143,13 +148,14 @@ class ShareReader:
                     is_stopped = stop is not None and stop.is_set
                     if is_short:
                         self._short_poll = _Call(limit, now_s + SHORT_POLL_S)
-                    self.send_soon()
                     if now_s < deadline_s and not is_stopped:
                         call = _Call(limit, max(deadline_s, now_s + SHORT_POLL_S * is_short))
                         self._calls[call] = None
                         self._wanted += limit
                         event, until_s = call.event, deadline_s
+                        self._send_now()
                     else:
+                        self._send_now()
                         until_s = max((one.overdue_s for one in self._leaders.values() if one.asked), default=0.0)
                         until_s = min(until_s, deadline_s + SHORT_POLL_S)
                         if now_s >= until_s or is_short or (self._calls and not is_stopped):
@@ -265,6 +271,9 @@ class ShareReader:
         for node_id in [one.node_id for one in self._leaders.values() if one.session.has_unconfirmed]:
             text = "broker %d has not confirmed the last acknowledgements; the records may be delivered again"
             log.warning(text, node_id)
+        for leader in self._leaders.values():
+            leader.session.pending.clear()
+            leader.session.on_lost(ErrorCode.SHARE_SESSION_NOT_FOUND)
         self._leaders = {}
         await self._tasks.aclose()  # stop the heartbeats first, or they would rejoin the group
         with anyio.move_on_after(CLOSE_TIMEOUT_S / 2):
@@ -273,10 +282,14 @@ class ShareReader:
     # Requests
 
     def send_soon(self) -> None:
-        """Have the client thread send the requests that are due."""
+        """Send the acknowledgements that no fetch carries in time."""
+        if self._timer is None or self._timer.when() > time.monotonic() + ACKNOWLEDGE_S:
+            self._send_now()
+
+    def _send_now(self) -> None:
         if not self._is_send_due:
             self._is_send_due = True
-            self._thread.call_soon(self._send)
+            self._thread.call_now(self._send)  # after Ctrl-C here, the next `_keep_up` sends
 
     def _send_at(self, when_s: float) -> None:
         if self._timer is None or when_s < self._timer.when():
@@ -338,6 +351,10 @@ class ShareReader:
 
     def _fetch(self, leader: _Leader, wanted: frozenset[Place], count: int, wait_ms: int, now_s: float) -> None:
         options, session = self._options, leader.session
+        connection = self._network.ready(leader.node_id, ApiKey.SHARE_FETCH)
+        leader.may_overlap = connection is not None and OTTLA_APIS[0] in connection.versions
+        if not leader.may_overlap and len(session.held) > (len(session.pending) if session.epoch else 0):
+            wait_ms = min(wait_ms, HOLDING_WAIT_MS)
         request = session.fetch_request(
             wanted,
             now_s,
@@ -349,7 +366,6 @@ class ShareReader:
         )
         leader.asked, leader.has_fetch_arrived = count if wanted else 0, False
         leader.fetched_s, leader.overdue_s = now_s, now_s + wait_ms / 1000 + OVERDUE_S
-        connection = self._network.ready(leader.node_id, ApiKey.SHARE_FETCH)
         self._submit(leader, connection, ApiKey.SHARE_FETCH, request, partial(self._on_fetched, leader), wait_ms)
 
     def _acknowledge(self, leader: _Leader, now_s: float) -> None:
@@ -357,6 +373,8 @@ class ShareReader:
         session = leader.session
         is_fetching = session.in_fetch is not None
         if session.in_acknowledge is not None or (is_fetching and not session.epoch):
+            return
+        if is_fetching and not leader.may_overlap and (session.in_fetch or not self._is_closing):
             return
         due_s = leader.acknowledge_after_s
         if not self._is_closing:
@@ -423,7 +441,7 @@ class ShareReader:
         session, leader.asked, leader.has_records = leader.session, 0, False
         if (error := _error_of(response)) is not None:
             session.on_fetch_failed()
-            if error.code is not ErrorCode.INVALID_SHARE_SESSION_EPOCH:
+            if _ends_locks(error) or isinstance(error, ConnectionLost):
                 session.on_lost(error.code)
             self._after_failure(leader, error)
             return
@@ -455,7 +473,7 @@ class ShareReader:
             if was_early:
                 leader.acknowledge_after_s = now_s + FETCH_S
                 return
-            if error.code is not ErrorCode.INVALID_SHARE_SESSION_EPOCH and not isinstance(error, ConnectionLost):
+            if _ends_locks(error):
                 session.on_lost(error.code)
             self._after_failure(leader, error)
             return
@@ -538,6 +556,13 @@ class ShareReader:
             is_renewable = one.renewal_error is ErrorCode.NONE or one.renewal_error.retriable
             if may_renew and is_renewable and one.lock_ends_s < due_s:
                 session.renewals.append(one)
+
+
+def _ends_locks(error: KafkaError) -> bool:
+    """Return whether a failed request leaves no way to acknowledge the member's records."""
+    if error.code in _SESSION_ERRORS:
+        return error.code is not ErrorCode.INVALID_SHARE_SESSION_EPOCH
+    return not error.retriable
 
 
 def _error_of(response: Any) -> KafkaError | None:

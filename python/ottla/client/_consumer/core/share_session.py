@@ -1,6 +1,6 @@
 """A share session with one leader: the records that this member holds, and their acknowledgements (KIP-932).
 
-The leader numbers the requests of a session as they arrive. So a ShareAcknowledge on a second connection can follow a
+Ottla checks the epoch of a request only when it arrives. So a ShareAcknowledge on a second connection can follow a
 ShareFetch that is still waiting for records. If it overtakes the fetch, the leader rejects it, and it is sent again.
 
 A leader accepts or rejects the acknowledgements of a partition together. When it rejects several, each is sent again
