@@ -14,13 +14,18 @@ if TYPE_CHECKING:
     from ottla.client._records import Headers
 
 _UNTRACED = nullcontext()
+_has_asked = False
 
 
 def _tracer() -> Any:
     """Return the tracer, or `None` if tracing is not configured."""
-    trace = sys.modules.get("opentelemetry.trace")
-    provider = trace.get_tracer_provider() if trace else None
-    return None if provider is None or type(provider).__name__ == "ProxyTracerProvider" else trace.get_tracer("ottla")  # type: ignore[union-attr]
+    global _has_asked
+    trace: Any = sys.modules.get("opentelemetry.trace")
+    # Libraries import OpenTelemetry unasked. Without a provider, each query would search the environment again.
+    if trace is None or (_has_asked and getattr(trace, "_TRACER_PROVIDER", trace) is None):
+        return None
+    provider, _has_asked = trace.get_tracer_provider(), True
+    return None if type(provider).__name__ == "ProxyTracerProvider" else trace.get_tracer("ottla")
 
 
 def is_tracing() -> bool:
