@@ -1,11 +1,13 @@
-"""The CPU time of single jobs and events of 100 bytes. `python -m bench.queues [jobs] [backlog] [idle] [events]`.
+"""CPU time of single jobs and events. `python -m bench.queues [jobs] [backlog] [idle] [events] [echo]`.
 
 jobs: one producer awaits each job, and eight workers take one job each; Ottla and Redis Streams (`redis-server`).
 backlog: Ottla's cost per job with 10 and with a million waiting jobs.
 idle: Ottla's cost per job with 8 and with 200 workers.
 events: `send_and_wait` and a consumer group, each event in a separate fetch; ottla.client and confluent-kafka.
+echo: the same with the producer and the consumer in one thread.
 
-All clients have default settings and run in separate processes. The sides alternate, and medians are compared.
+Records have 100 bytes. Clients have default settings and separate processes. The sides alternate, and a ratio is the
+median of the rounds' ratios.
 """
 
 from __future__ import annotations
@@ -107,10 +109,7 @@ def redis_sends(target: Target, turns: Turns) -> None:
 def ottla_works(target: Target, done: Done) -> None:
     with sync.ShareConsumer(target.config, group_id=target.name) as consumer:
         consumer.subscribe(target.name)
-        if hasattr(consumer, "run"):
-            consumer.run(lambda _: done(), concurrency=1)
-        for _ in consumer:
-            done()
+        consumer.run(lambda _: done(), concurrency=1)
 
 
 def redis_works(target: Target, done: Done) -> None:
@@ -147,6 +146,36 @@ def confluent_reads(target: Target, done: Done) -> None:
             done()
 
 
+def ottla_echoes(target: Target, turns: Turns) -> None:
+    with sync.Producer(target.config) as producer, sync.Consumer(target.group_config) as consumer:
+        consumer.subscribe(target.name)
+        records = iter(consumer)
+        for _ in turns:
+            producer.send_and_wait(target.name, VALUE)
+            next(records)
+
+
+def asyncio_echoes(target: Target, turns: Turns) -> None:
+    async def echo() -> None:
+        async with Producer(target.config) as producer, Consumer(target.group_config) as consumer:
+            await consumer.subscribe(target.name)
+            for _ in turns:
+                await producer.send_and_wait(target.name, VALUE)
+                await anext(consumer)
+
+    asyncio.run(echo())
+
+
+def confluent_echoes(target: Target, turns: Turns) -> None:
+    producer, consumer = confluent_kafka.Producer(target.config), confluent_kafka.Consumer(target.group_config)
+    consumer.subscribe([target.name])
+    for _ in turns:
+        producer.produce(target.name, VALUE)
+        producer.flush()
+        while (message := consumer.poll(1)) is None or message.error() is not None:
+            pass
+
+
 @dataclass
 class Side:
     """One producer and its readers, with the microseconds per record of each round."""
@@ -166,17 +195,18 @@ class Side:
 
 
 def _produce(
-    sends: Callable[[Target, Turns], None], target: Target, is_paced: bool, done: Semaphore, orders: Connection
+    sends: Callable[[Target, Turns], None], target: Target, is_paced: bool, done: Semaphore | None, orders: Connection
 ) -> None:
     def turns() -> Turns:
         while True:
             count = orders.recv()
             for _ in range(count):
                 yield
-                if is_paced:
+                if done is not None and is_paced:
                     done.acquire()
-            for _ in range(0 if is_paced else count):
-                done.acquire()
+            if done is not None and not is_paced:
+                for _ in range(count):
+                    done.acquire()
             orders.send(None)
 
     sends(target, turns())
@@ -197,8 +227,9 @@ def _started(side: Side) -> Iterator[Callable[[int], dict[str, float]]]:
     """Start a side's clients, and yield the function that runs one round of some records."""
     done, may, (ours, theirs) = PROCESSES.Semaphore(0), PROCESSES.Semaphore(0), PROCESSES.Pipe()
     count = min(side.readers, WORKERS)
-    producer = PROCESSES.Process(target=_produce, args=(side.sends, side.target, side.is_paced, done, theirs))
-    arguments = (side.reads, side.target, side.readers // count, done, may)
+    producing = (side.sends, side.target, side.is_paced, done if count else None, theirs)
+    producer = PROCESSES.Process(target=_produce, args=producing)
+    arguments = (side.reads, side.target, side.readers // max(count, 1), done, may)
     readers = [PROCESSES.Process(target=_read, args=arguments) for _ in range(count)]
 
     def run(records: int) -> dict[str, float]:
@@ -231,7 +262,7 @@ def compare(sides: list[Side], options: argparse.Namespace) -> list[Side]:
         runs = [stack.enter_context(_started(side)) for side in sides]
         for side, run in zip(sides, runs, strict=True):
             run(WARMING_JOBS)
-            if side.reads is ottla_works:
+            if side.readers and side.reads is ottla_works:
                 _wait_for_members(side)
                 run(WARMING_JOBS)
         for _ in range(options.rounds):
@@ -257,8 +288,8 @@ def _wait_for_members(side: Side) -> None:
 
 def ratio(ours: Side, theirs: Side, figure: str, goal: float) -> None:
     if ours.figures and theirs.figures:
-        print(f"  {figure}, {ours.label} / {theirs.label}: {ours.median(figure) / theirs.median(figure):.2f}", end="")
-        print(f" (goal {goal})")
+        ratios = (a / b for a, b in zip(ours.figures[figure], theirs.figures[figure], strict=True))
+        print(f"  {figure}, {ours.label} / {theirs.label}: {median(ratios):.2f} (goal {goal})")
 
 
 def queue(stack: ExitStack, directory: Path, label: str) -> Side:
@@ -266,11 +297,7 @@ def queue(stack: ExitStack, directory: Path, label: str) -> Side:
     server = stack.enter_context(Ottla(directory / label))
     target = Target(server.port)
     with sync.Admin(target.config) as admin:
-        if hasattr(admin, "queues"):
-            admin.queues.create(target.name)
-        else:
-            admin.topics.create([NewTopic(name=target.name, partitions=1)])
-            wire.alter_group(server.port, target.name, "share.auto.offset.reset", "earliest")
+        admin.queues.create(target.name)
     return Side(label, server, target)
 
 
@@ -319,34 +346,39 @@ def idle(stack: ExitStack, directory: Path, options: argparse.Namespace) -> None
     ratio(many, few, "all", 1.5)
 
 
-def events(stack: ExitStack, directory: Path, options: argparse.Namespace) -> None:
+def events(stack: ExitStack, directory: Path, options: argparse.Namespace, *, is_echo: bool = False) -> None:
     server, authority, tls_port = SecuredOttla(directory / "events"), Authority(directory), free_port()
     server.more = stores(authority) | {"listeners": f"PLAINTEXT://{server.bootstrap},SSL://127.0.0.1:{tls_port}"}
     stack.enter_context(server)
     clients = {
-        "confluent": (confluent_sends, confluent_reads),
-        "blocking": (ottla_sends, ottla_reads),
-        "asyncio": (asyncio_sends, asyncio_reads),
+        "confluent": (confluent_sends, confluent_reads, confluent_echoes),
+        "blocking": (ottla_sends, ottla_reads, ottla_echoes),
+        "asyncio": (asyncio_sends, asyncio_reads, asyncio_echoes),
     }
     sides = {}
     for kind, port, trust_store in (("plain", server.port, None), ("TLS", tls_port, authority.trust_store)):
-        for client, (sends, reads) in clients.items():
+        for client, (sends, reads, echoes) in clients.items():
             target = Target(port, f"{client}-{kind}", trust_store)
             with sync.Admin(server.bootstrap) as admin:
                 admin.topics.create([NewTopic(name=target.name, partitions=1)])
-            sides[client, kind] = Side(f"{client} {kind}", server, target, sends, reads, readers=1, is_paced=True)
+            side = Side(f"{client} {kind}", server, target, sends, reads, readers=1, is_paced=True)
+            sides[client, kind] = replace(side, sends=echoes, readers=0) if is_echo else side
     compare(list(sides.values()), options)
     for (client, kind), side in sides.items():
         if client != "confluent":
             ratio(side, sides["confluent", kind], "clients", 2 if client == "blocking" else 2.5)
 
 
+def echo(stack: ExitStack, directory: Path, options: argparse.Namespace) -> None:
+    events(stack, directory, options, is_echo=True)
+
+
 def main() -> None:
-    cases = {each.__name__: each for each in (jobs, backlog, idle, events)}
+    cases = {each.__name__: each for each in (jobs, backlog, idle, events, echo)}
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("cases", nargs="*", metavar="CASE", help="The default is all.")
-    parser.add_argument("--count", type=int, default=1000, help="Records per round.")
-    parser.add_argument("--rounds", type=int, default=5)
+    parser.add_argument("--count", type=int, default=300, help="Records per round.")
+    parser.add_argument("--rounds", type=int, default=15)
     parser.add_argument("--sides", nargs="+", default=[""], help="Run only the sides whose label has one of these.")
     options = parser.parse_args()
     if unknown := set(options.cases) - set(cases):
