@@ -107,9 +107,9 @@ def page() -> str:
         "on older clusters with `kafka-features upgrade --feature share.version=2`. Ottla is stricter than Kafka in "
         "two ways. It rejects a dead-letter topic that cannot work: one that is missing while auto-creation is off, "
         "lacks the required prefix, or is not enabled. And if a dead-letter record cannot be written, Ottla holds the "
-        "record and retries, whereas Kafka logs the failure and archives it. The group advances at most "
-        "`share.partition.max.record.locks` records past a held record. `ottla_share_held_records` counts the held "
-        "records.",
+        "record and retries, whereas Kafka logs the failure and archives it. `ottla_share_held_records` counts the "
+        "held records. `share.partition.max.record.locks` limits the number of unfinished records, whereas Kafka "
+        "limits their distance.",
     ]
     return "\n\n".join(parts) + "\n"
 

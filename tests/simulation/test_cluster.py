@@ -120,6 +120,14 @@ def test_a_bug_where_two_histories_meet_is_caught(bug: str, first_seed: int, sym
     pytest.fail(f"no seed shows {bug}")
 
 
+@pytest.mark.seeds
+@pytest.mark.parametrize(
+    ("bug", "symptom"), [("backoff_lost_with_the_leader", "is early"), ("unmerged_completions", "ranges for")]
+)
+def test_a_bug_in_a_queue_is_caught(bug: str, symptom: str) -> None:
+    assert symptom in simulate(0, "--count", "40", "--queues", "--bug", bug, "--until-failure").stdout
+
+
 @pytest.mark.soak
 def test_fresh_seeds_with_operators(fresh_seed: int) -> None:
     count = int(os.environ.get("SOAK_SECONDS", "300")) // (3 * SEED_S)
@@ -130,10 +138,10 @@ def test_fresh_seeds_with_operators(fresh_seed: int) -> None:
 @pytest.mark.soak
 @pytest.mark.parametrize(
     "options",
-    [(), ("--harsh",), ("--storage", "tiered"), ("--storage", "diskless")],
-    ids=["mild", "harsh", "tiered", "diskless"],
+    [(), ("--harsh",), ("--storage", "tiered"), ("--storage", "diskless"), ("--queues",)],
+    ids=["mild", "harsh", "tiered", "diskless", "queues"],
 )
 def test_fresh_seeds(options: tuple[str, ...], fresh_seed: int) -> None:
-    count = int(os.environ.get("SOAK_SECONDS", "300")) // SEED_S // 4
+    count = int(os.environ.get("SOAK_SECONDS", "300")) // SEED_S // 5
     found = simulate(fresh_seed, "--count", str(count), *options)
     assert found.returncode == 0, found.stdout + found.stderr

@@ -10,10 +10,13 @@ from typing import Any, cast
 import pytest
 import trio
 import trio.testing
+from msgspec.structs import replace
 
+from ottla._native import build_batch
 from ottla.broker.clock import now_ms
-from ottla.broker.network.pending_reply import result_of
-from ottla.broker.share import fetches
+from ottla.broker.network.pending_reply import PendingReply, result_of
+from ottla.broker.share import fetches, reads
+from ottla.broker.share.core import partition
 from ottla.broker.share.core.acknowledgement import Acknowledgement, AcknowledgeType
 from ottla.broker.share.core.sessions import SessionKey, ShareKey, ShareSession
 from ottla.broker.share.fetches import Fetched, FetchParams, ShareFetches
@@ -23,6 +26,15 @@ from tests.broker.share.share_fakes import SETTINGS, TOPIC, World, run
 
 MEMBER = SessionKey("g", "m")
 AT = (TOPIC, 0)
+WANTED = FetchParams(
+    may_read=lambda _: True,
+    max_wait_ms=60_000,
+    min_bytes=1,
+    max_bytes=1 << 20,
+    max_records=3,
+    batch_size=3,
+    is_limit_strict=False,
+)
 
 
 class Member:
@@ -53,16 +65,7 @@ class Member:
         )
 
     async def fetch(self, *, min_bytes: int = 1) -> dict[Any, Fetched]:
-        wanted = FetchParams(
-            may_read=lambda _: True,
-            max_wait_ms=60_000,
-            min_bytes=min_bytes,
-            max_bytes=1 << 20,
-            max_records=3,
-            batch_size=3,
-            is_limit_strict=False,
-        )
-        return await self.fetches.fetch(self.key, self.session, wanted)
+        return await self.fetches.fetch(self.key, self.session, replace(WANTED, min_bytes=min_bytes))
 
     async def acquire(self, into: Acquired, **fields: Any) -> None:
         """Fetch, and report the acquired offsets."""
@@ -360,5 +363,66 @@ def test_a_fetch_visits_no_quiet_partition_and_is_woken_by_any(monkeypatch: pyte
 
         assert await fetched_after(member, partial(write, 70, is_evicted=False)) == {70}
         assert await fetched_after(member, partial(write, 80, is_evicted=True)) == {80}
+
+    run(test)
+
+
+def test_a_fetch_from_many_cached_partitions_lets_other_work_run() -> None:
+    async def test(world: World) -> None:
+        world.add_quiet_partitions(fetches.INLINE_READS_MAX + 1)
+        member = Member(world)
+        member.session.update([(TOPIC, index) for index in world.quiet], ())
+        wanted = replace(WANTED, max_wait_ms=0, max_records=1000)
+        assert await member.fetches.fetch(MEMBER, member.session, wanted) == {}
+        for count in (fetches.INLINE_READS_MAX, len(world.quiet)):
+            for index in range(1, count + 1):
+                world.quiet[index].is_cached = True
+                world.quiet[index].high_watermark += 1
+                world.partitions.on_high_watermark("t", index)
+            found = member.fetches.fetch_loaded(MEMBER, member.session, wanted)
+            assert isinstance(found, PendingReply) == (count > fetches.INLINE_READS_MAX)
+            assert len(await result_of(found)) == count
+
+    run(test)
+
+
+def test_single_records_of_a_backlog_share_one_read() -> None:
+    async def test(world: World) -> None:
+        world.native.high_watermark = 305
+        member, acquired = Member(world), Acquired()
+        for _ in range(100):
+            await member.acquire(acquired)
+        assert (acquired.offsets, world.native.reads) == (list(range(5, 305)), 1)
+
+    run(test)
+
+
+def test_closing_a_session_ends_its_waiting_fetch() -> None:
+    async def test(world: World) -> None:
+        member = Member(world)
+        with trio.fail_after(10):
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(member.fetch)
+                await trio.testing.wait_all_tasks_blocked()
+                await member.fetches.end_session(MEMBER, member.session)
+
+    run(test)
+
+
+def test_kept_batches_are_bounded_and_an_oversized_one_is_sent_whole(monkeypatch: pytest.MonkeyPatch) -> None:
+    batch = build_batch([(None, bytes(100), 0, ())] * 100, compression="zstd", base_offset=5)
+    monkeypatch.setattr(reads, "SLICED_BYTES_MAX", 5_000)
+    monkeypatch.setattr(reads, "KEPT_BYTES_MAX", 5 * len(batch))
+
+    async def test(world: World) -> None:
+        world.add_quiet_partitions(10)
+        kept = reads.ShareReads([trio.CapacityLimiter(1)])
+        for index, native in world.quiet.items():
+            monkeypatch.setattr(native, "read_batches", lambda *_, **__: (batch, [(5, 104, 0, False)]))
+            led = await world.partitions.load(ShareKey("g", TOPIC, index), SETTINGS)
+            for offset in (9, 8, 7):
+                chunk = await kept.read(led, reads.Read(offset, 1, 105, False, True), min_bytes=1)
+                assert chunk.records([partition.Acquired(offset, offset, 1)]) == batch
+                assert 0 < kept.kept_bytes <= reads.KEPT_BYTES_MAX
 
     run(test)

@@ -252,3 +252,21 @@ def test_members_that_leave_during_shutdown_write_nothing() -> None:
         assert world.writes == []
 
     trio.run(main)
+
+
+def test_a_backoff_that_has_ended_starts_again_only_under_a_new_leader() -> None:
+    """A worker that connects only briefly must still get the record."""
+
+    async def test(world: World) -> None:
+        settings = SETTINGS._replace(partitions=SETTINGS.partitions._replace(retry_backoff_ms=20))
+        world.batches = (StateBatch(first_offset=5, last_offset=5, delivery_state=0, delivery_count=1),)
+        world.partitions.has_readers = lambda _group_id: False
+        assert (await world.load(settings)).machine.next_fetch_offset() == 6
+        with trio.fail_after(10):
+            while len(world.partitions):  # noqa: ASYNC110
+                await trio.sleep(0.01)
+        assert (await world.load(settings)).machine.next_fetch_offset() == 5
+        world.partitions.forget([KEY], ErrorCode.NOT_LEADER_OR_FOLLOWER)
+        assert (await world.load(settings)).machine.next_fetch_offset() == 6
+
+    run(test)

@@ -29,6 +29,9 @@ from ottla.broker.replication import manager
 from ottla.broker.replication.manager import ReplicaManager
 from ottla.broker.replication.runtime import IsrChanges, Proposal
 from ottla.broker.rpc import dialer
+from ottla.broker.share.core import partition as share_partition
+from ottla.broker.share.core.partition import SharePartition
+from ottla.broker.share.core.records import RecordState, Run
 from ottla.broker.storage.directories import DirectoryAssignments
 from ottla.broker.transactions import runtime as transactions
 from tests.simulation.cluster.checks import PASSING_TOPIC, before
@@ -241,3 +244,13 @@ def manifest_without_tiering_epoch(_: World) -> None:
 def tiering_ends_without_recall(_: World) -> None:
     """The objects are deleted as soon as tiering is off, whatever the replicas have."""
     TieringControl._is_complete = lambda *_: True
+
+
+def backoff_lost_with_the_leader(_: World) -> None:
+    """A new leader of a queue delivers released jobs at once."""
+    _replace(SharePartition, "__init__", lambda init, *arguments, **given: init(*arguments, **given | {"now_ms": None}))
+
+
+def unmerged_completions(_: World) -> None:
+    """Completed jobs keep their history, so their ranges do not merge."""
+    share_partition.completed = lambda first, last: Run(first, last, RecordState.ARCHIVED, first % 1000)  # type: ignore
