@@ -54,7 +54,7 @@ class Member:
             settings=cast(Any, SimpleNamespace(of=lambda _group_id: self.settings)),
             disk_threads=[trio.CapacityLimiter(1)],
             sessions_max=100,
-            fetch_bytes_max=lambda: 1 << 20,
+            fetch_bytes_max=1 << 20,
             counters=self.counters,
         )
         self.session = self.begin()

@@ -125,19 +125,19 @@ class ShareFetches:
         settings: ShareSettingsTable,
         disk_threads: Sequence[trio.CapacityLimiter],
         sessions_max: int,
-        fetch_bytes_max: Callable[[], int],
+        fetch_bytes_max: int,
         counters: ShareCounters,
     ) -> None:
         """Initialize with no sessions.
 
         Args:
             disk_threads: The limiter of read threads for each log directory.
-            fetch_bytes_max: Returns the current `fetch.max.bytes`.
+            fetch_bytes_max: `fetch.max.bytes`. Set the attribute when it changes.
         """
         self._partitions = partitions
         self._settings = settings
         self._reads = ShareReads(disk_threads)
-        self._fetch_bytes_max = fetch_bytes_max
+        self.fetch_bytes_max = fetch_bytes_max
         self._counters = counters
         self.sessions = ShareSessions(sessions_max)
         self.sessions.on_displaced = self._on_ended
@@ -208,9 +208,9 @@ class ShareFetches:
     ) -> None:
         check_acknowledgements(batches, may_renew=may_renew)
         share_key = ShareKey(key.group_id, _known(at[0]), at[1])
-        self._partitions.find(share_key)
         led = self._partitions.get(share_key)
         if led is None:
+            self._partitions.find(share_key)
             message = "The group has not fetched the partition from this broker."
             raise KafkaError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, message)
         led.machine.settings = self.settings_of(key.group_id).partitions
@@ -221,8 +221,9 @@ class ShareFetches:
                 self._counters.acknowledged_records[kind] += count
         if number is not None:
             found.await_write(led, number)
-        self._partitions.arm_lock_timer(led)
-        self._partitions.write(led)
+            self._partitions.write(led)
+        if may_renew:
+            self._partitions.arm_lock_timer(led)
 
     # Loading
 
@@ -293,7 +294,7 @@ class ShareFetches:
         deadline_ms: int,
         found: dict[TopicPartition, Fetched],
     ) -> dict[TopicPartition, Fetched] | PendingReply:
-        bytes_left, settings = min(wanted.max_bytes, self._fetch_bytes_max()), self.settings_of(key.group_id)
+        bytes_left, settings = min(wanted.max_bytes, self.fetch_bytes_max), self.settings_of(key.group_id)
         fetch = _Fetch(key, session, wanted, deadline_ms, found, bytes_left, wanted.max_records, settings)
         with self._partitions.request_batch:
             self._begin_round(fetch)
@@ -419,15 +420,16 @@ class ShareFetches:
             has_records = _next_range(led, settings) is not None
             if has_records and not waiting:
                 return
-            ready = (f for f in waiting if led.at in f.session.partitions and self._has_min_bytes(f))
-            if has_records and (fetch := next(ready, None)) is not None:
-                self._resume(fetch)
-            elif not led.is_watched:
-                led.watch()  # and check again, because records that arrived before this trigger no notification
+            for fetch in waiting if has_records else ():
+                if led.at in fetch.session.partitions and self._has_min_bytes(fetch):
+                    self._resume(fetch)
+                    break
             else:
-                if not has_records:
-                    led.group.active.pop(led.at, None)
-                break
+                if led.is_watched:
+                    if not has_records:
+                        led.group.active.pop(led.at, None)
+                    break
+                led.watch()  # and check again, because records that arrived before this trigger no notification
         self._reads.trim(led)
         if led.error is not None:
             for fetch in [fetch for fetch in self._waiting.get(group_id, ()) if led.at in fetch.session.partitions]:

@@ -127,7 +127,7 @@ class LedSharePartition:
         """The callbacks that get the results of pending writes, by write number."""
         self.is_watched = False
         self.is_woken = False
-        """Whether a call of `SharePartitions.on_woken` is pending."""
+        """Whether a call of `SharePartitions.on_woken` is pending or running. It covers the changes that it causes."""
 
     def watch(self, is_watched: bool = True) -> None:
         """Start or stop the notifications of the high watermark. Each notification stops them."""
@@ -254,9 +254,11 @@ class SharePartitions:
             self._defer(self._wake, led)
 
     def _wake(self, led: LedSharePartition) -> None:
-        led.is_woken = False
         led.activate()
-        self.on_woken(led)
+        try:
+            self.on_woken(led)
+        finally:
+            led.is_woken = False
 
     def __len__(self) -> int:
         return len(self._led)
@@ -499,7 +501,8 @@ class SharePartitions:
             error = get().error_code
         except KafkaError as failure:
             error = failure.code
-        if discarded := led.machine.on_written(write, is_kept=error is ErrorCode.NONE, now_ms=now_ms()):
+        machine, was_full = led.machine, led.machine.capacity <= 0
+        if discarded := machine.on_written(write, is_kept=error is ErrorCode.NONE, now_ms=now_ms()):
             self._report_discarded(led, discarded)
         for on_written in led.awaited.pop(write.number, ()):
             on_written(error)
@@ -510,7 +513,8 @@ class SharePartitions:
         self.arm_lock_timer(led)
         self._begin_letters(led)
         self.write(led)
-        self.wake(led)
+        if was_full or machine.count(RecordState.AVAILABLE):
+            self.wake(led)
         if not self.has_readers(led.key.group_id):
             self._retire((led,))
 

@@ -72,6 +72,8 @@ class ShareSettingsTable:
 
     def of(self, group_id: str) -> ShareGroupSettings:
         """Return the settings of a group."""
+        if (found := self._known.get(group_id)) is not None:
+            return found
         image = self._image()
         texts = image.configs.get(ConfigResource(GROUP_RESOURCE, group_id))
         # Groups without overrides share one entry, so arbitrary group ids cannot grow the cache.

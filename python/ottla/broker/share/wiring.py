@@ -61,7 +61,7 @@ class Share:
             settings=self._settings,
             disk_threads=disk_threads,
             sessions_max=metadata.config.integer("group.share.max.share.sessions"),
-            fetch_bytes_max=lambda: metadata.broker_config.integer("fetch.max.bytes"),
+            fetch_bytes_max=metadata.config.integer("fetch.max.bytes"),
             counters=self._counters,
         )
         self._dead_letters = DeadLetters(
@@ -97,6 +97,7 @@ class Share:
         """Apply new metadata. The partitions depend on the coordinator and the settings, so those come first."""
         for part in (self.coordinator, self._settings, self.partitions, self._dead_letters):
             part.on_published(published)
+        self.fetches.fetch_bytes_max = published.config.integer("fetch.max.bytes")
 
     async def start(self, services: trio.Nursery) -> None:
         await services.start(self.coordinator.run)
