@@ -15,6 +15,7 @@ CHECKS = [
     "reject",
     "renew",
     "two consumers, one partition",
+    "record limit, backoff and a held record",
     "administration",
 ]
 CLIENT = ("Java share groups (KIP-932)", java_client_version)

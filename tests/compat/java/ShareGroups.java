@@ -28,6 +28,7 @@ public final class ShareGroups {
             Battery.report("reject", ShareGroups::reject);
             Battery.report("renew", ShareGroups::renew);
             Battery.report("two consumers, one partition", ShareGroups::together);
+            Battery.report("record limit, backoff and a held record", ShareGroups::queue);
             Battery.report("administration", ShareGroups::administration);
         }
         System.exit(0);
@@ -118,6 +119,34 @@ public final class ShareGroups {
                 commit(consumer);
             }
             nothing(consumer); // it has reached the delivery limit
+        }
+    }
+
+    /** Ottla's additions: slices of large batches, a backoff, and a window that one record does not block. */
+    static void queue() throws Exception {
+        String topic = Battery.topic("shared queue", 1), group = Battery.name("sharing queue");
+        AlterConfigOp backoff = new AlterConfigOp(new ConfigEntry("ottla.share.retry.backoff.ms", "1000"), AlterConfigOp.OpType.SET);
+        Battery.admin.incrementalAlterConfigs(Map.of(new ConfigResource(ConfigResource.Type.GROUP, group), List.of(backoff))).all().get();
+        Battery.fill(topic, COUNT, 1);
+        Object[] settings = {"share.acknowledgement.mode", "explicit", "share.acquire.mode", "record_limit", "max.poll.records", 1};
+        try (ShareConsumer<String, String> holder = consumer(group, topic, settings)) {
+            ConsumerRecord<String, String> held = some(holder).get(0);
+            settings[5] = 50;
+            try (ShareConsumer<String, String> worker = consumer(group, topic, settings)) {
+                List<String> seen = new ArrayList<>(List.of(held.value()));
+                while (seen.size() < COUNT) {
+                    for (ConsumerRecord<String, String> record : some(worker)) {
+                        seen.add(record.value());
+                        worker.acknowledge(record);
+                    }
+                }
+                Battery.expect(Battery.numbered(0, COUNT), seen);
+                long released = System.nanoTime();
+                holder.acknowledge(held, AcknowledgeType.RELEASE);
+                commit(holder);
+                Battery.expect(held.value(), some(worker).get(0).value());
+                Battery.expect(true, System.nanoTime() - released >= 1_000_000_000L);
+            }
         }
     }
 

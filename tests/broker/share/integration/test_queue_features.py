@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import time
 from collections.abc import Iterator
+from contextlib import closing
 from typing import Any
 
+import confluent_kafka
 import pytest
 
 from ottla._common.queues import COPIED_HEADERS, QUEUE_GROUP
@@ -51,6 +53,20 @@ def test_a_waiting_fetch_gets_a_released_record_when_its_backoff_ends(broker: Br
         assert member.acknowledge(0, 0, RELEASE) is ErrorCode.NONE
         assert member.fetch(max_wait_ms=50_000) == [(0, 0, 2)]
         assert 0.2 <= time.monotonic() - released_s < 40
+
+
+def test_librdkafka_gets_the_backoff(broker: BrokerProcess, wire: Wire) -> None:
+    create(wire, "rdkafka", ottla_share_retry_backoff_ms="300", ottla_share_assign_all_partitions="true")
+    wire.produce("rdkafka", b"job")
+    settings = {"bootstrap.servers": broker.bootstrap_servers, "share.acknowledgement.mode": "explicit"}
+    with closing(confluent_kafka.ShareConsumer(settings | {"group.id": "rdkafka"})) as consumer:
+        consumer.subscribe(["rdkafka"])
+        first = wait_until(lambda: list(consumer.poll(0.1)))[0]
+        released_s = time.monotonic()
+        consumer.acknowledge(first, confluent_kafka.AcknowledgeType.RELEASE)
+        again = wait_until(lambda: list(consumer.poll(0.1)))[0]
+        assert (again.value(), again.delivery_count()) == (b"job", 2)
+        assert time.monotonic() - released_s >= 0.3
 
 
 def test_figures_with_and_without_members(broker: BrokerProcess, wire: Wire) -> None:
