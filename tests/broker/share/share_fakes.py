@@ -108,7 +108,7 @@ class World:
         result = read_share_group_state.ReadStateResult(topic_id=TOPIC, partitions=(found,))
         return read_share_group_state.ReadShareGroupStateResponse(results=(result,))
 
-    def local_writer(self, key: ShareKey) -> None:
+    def local_writer(self, key: ShareKey, coordinator_key: str) -> None:
         return None
 
     async def write_share_group_state(self, request: write_share_group_state.WriteShareGroupStateRequest) -> Any:

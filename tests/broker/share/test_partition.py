@@ -176,6 +176,13 @@ def test_backoffs_have_jitter_and_block_no_new_record() -> None:
     assert len({run.deadline_ms for run in machine.runs()}) > 5
 
 
+def test_the_last_attempts_of_records_that_failed_together_are_apart() -> None:
+    machine = SharePartition(
+        SETTINGS._replace(retry_backoff_ms=10_000), 0, [PersistedBatch(0, 7, RecordState(0), 4)], now_ms=0
+    )
+    assert len({run.deadline_ms for run in machine.runs()}) == 8
+
+
 def test_only_records_without_a_dead_letter_count_as_discarded() -> None:
     machine = SharePartition(SETTINGS._replace(delivery_count_limit=1), 0)
     acquire(machine, range(4))

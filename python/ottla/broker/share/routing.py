@@ -5,7 +5,6 @@ from __future__ import annotations
 import uuid
 from collections import defaultdict
 from collections.abc import Callable
-from functools import lru_cache
 from typing import TYPE_CHECKING, Any, Final
 
 import trio
@@ -36,11 +35,6 @@ _UNAVAILABLE: Final = frozenset(
 )
 
 
-@lru_cache(maxsize=1024)
-def _coordinator_key(key: SharePartition) -> str:
-    return key.coordinator_key
-
-
 class ShareStateRouter:
     """Sends each part of a request to its share coordinator, which may be the one in this broker."""
 
@@ -66,14 +60,14 @@ class ShareStateRouter:
     async def write_share_group_state(self, request: Any) -> Any:
         return await self._route(ApiKey.WRITE_SHARE_GROUP_STATE, request)
 
-    def local_writer(self, key: ShareKey) -> Callable[[Any], object] | None:
+    def local_writer(self, key: ShareKey, coordinator_key: str) -> Callable[[Any], object] | None:
         """Return a function that writes a share partition's state without a task, if this broker coordinates it.
 
         The function returns the partition's result or a `PendingReply` for it, and may raise `KafkaError`.
         """
         shared, runtime = SharePartition(*key), self._here.runtime
         try:
-            shard = self._here.partition_for(_coordinator_key(shared))
+            shard = self._here.partition_for(coordinator_key)
         except KafkaError:
             return None
         if not runtime.is_ready(shard):

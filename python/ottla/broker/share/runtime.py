@@ -37,6 +37,7 @@ from ottla.broker.metadata.runtime import Published
 from ottla.broker.network.pending_reply import Get, finished, raise_error
 from ottla.broker.observability.event_log import EventLog
 from ottla.broker.share.core.coordinator.state import NO_OFFSET
+from ottla.broker.share.core.coordinator.state import SharePartition as StateKey
 from ottla.broker.share.core.partition import PersistedBatch, SharePartition, StateWrite
 from ottla.broker.share.core.records import RecordState, Run
 from ottla.broker.share.core.sessions import ShareKey, TopicPartition
@@ -106,6 +107,7 @@ class LedSharePartition:
     ) -> None:
         self.key = key
         self.at: TopicPartition = key.topic_id, key.partition
+        self.coordinator_key = StateKey(*key).coordinator_key
         self.group = LedGroup()
         """Replaced by the group's shared instance when the share partition is added."""
         self.topic = topic
@@ -307,6 +309,7 @@ class SharePartitions:
         gone = published.delta.base.topics.keys() - published.image.topics.keys()
         if gone:
             self.forget((key for key in self._known() if key.topic_id in gone), ErrorCode.UNKNOWN_TOPIC_ID)
+            self._histories = {key: history for key, history in self._histories.items() if key.topic_id not in gone}
         before, after = published.delta.base, published.image
         moved = (key for key in self._known() if _leader_epoch(before, key) != _leader_epoch(after, key))
         self.forget(moved, ErrorCode.NOT_LEADER_OR_FOLLOWER)
@@ -481,7 +484,7 @@ class SharePartitions:
             ),
         )
         on_written = partial(self._defer, self._on_written, led, write)
-        if (write_here := self._states.local_writer(led.key)) is not None:
+        if (write_here := self._states.local_writer(led.key, led.coordinator_key)) is not None:
             finished(partial(write_here, data), on_written)
         else:
             self.start_soon(self._write_elsewhere, led.key, data, on_written)

@@ -136,9 +136,9 @@ class SharePartition:
             # The reason for archiving is not persisted. A record below the delivery limit must have been rejected.
             is_rejected = state is ARCHIVING and count < settings.delivery_count_limit
             run = Run(first, last, state, count, batch_size=last - first + 1, is_rejected=is_rejected)
-            if state is AVAILABLE and now_ms is not None:
-                run = self._in_backoff(run, now_ms)
             self._runs.put(completed(first, last) if state.is_final else run)
+            if state is AVAILABLE and now_ms is not None:
+                self._begin_backoff(run, now_ms)
         self._write_number = 1
         self._changed: list[tuple[int, int]] = []
         """The offset ranges that the next write persists."""
@@ -267,15 +267,19 @@ class SharePartition:
             self._deadline_ms = deadline_ms
         return deadline_ms
 
-    def _in_backoff(self, run: Run, now_ms: int) -> Run:
-        """Return available records with the time at which they may be delivered again."""
+    def _begin_backoff(self, run: Run, now_ms: int) -> None:
+        """Set the time at which available records may be delivered again."""
         initial_ms = self.settings.retry_backoff_ms
         if not initial_ms or not run.delivery_count:
-            return run
+            return
         wait_ms = min(initial_ms << (run.delivery_count - 1), max(initial_ms, self.settings.retry_backoff_max_ms))
-        # The jitter only adds, and at least the millisecond that `now_ms` may have been rounded down by.
-        jitter_ms = 1 + hash((run.first_offset, now_ms)) % (wait_ms // JITTER_DIVISOR + 1)
-        return run._replace(deadline_ms=self._arm(now_ms + wait_ms + jitter_ms))
+        # Throttled parts get separate times, or one worker would run them together with the record that kills it.
+        size = self._throttled_size(run) or run.size
+        for first in range(run.first_offset, run.last_offset + 1, size):
+            # The jitter only adds, and at least the millisecond that `now_ms` may have been rounded down by.
+            jitter_ms = 1 + hash((first, now_ms)) % (wait_ms // JITTER_DIVISOR + 1)
+            part = run.cut(first, min(first + size - 1, run.last_offset))
+            self._runs.put(part._replace(deadline_ms=self._arm(now_ms + wait_ms + jitter_ms)))
 
     # Acknowledging and releasing
 
@@ -436,21 +440,23 @@ class SharePartition:
             # The coordinator may have persisted the failed write anyway, and dropped state that is still needed.
             self._is_persisted_state_known = False
             self._arm(now_ms + RETRY_MS)
-        discarded = []
+        discarded: list[Run] = []
         for first, last in self._writing:
             for run in self._runs.between(first, last):
-                if run.change is not None and run.change.write == write.number:
-                    self._runs.put(self._applied(run, run.change, now_ms) if is_kept else self._reverted(run, now_ms))
-                    if is_kept and run.change.state is ARCHIVED:
-                        discarded.append(run)
+                if run.change is None or run.change.write != write.number:
+                    continue
+                state = run.change.state
+                if not is_kept:
+                    self._runs.put(self._reverted(run, now_ms))
+                elif state.is_final:
+                    self._runs.put(completed(run.first_offset, run.last_offset))
+                    discarded += [run] if state is ARCHIVED else []
+                else:
+                    self._runs.put(run := run._replace(state=state, member_id="", deadline_ms=0, change=None))
+                    if state is AVAILABLE:
+                        self._begin_backoff(run, now_ms)
         self.forget_before(self._runs.start_offset)
         return discarded
-
-    def _applied(self, run: Run, change: Change, now_ms: int) -> Run:
-        if change.state.is_final:
-            return completed(run.first_offset, run.last_offset)
-        run = run._replace(state=change.state, member_id="", deadline_ms=0, change=None)
-        return self._in_backoff(run, now_ms) if change.state is AVAILABLE else run
 
     def _reverted(self, run: Run, now_ms: int) -> Run:
         if run.state is ARCHIVING and run.change is not None:  # its dead letter is written: only retry the state write
