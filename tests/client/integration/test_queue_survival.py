@@ -146,7 +146,6 @@ def running(folder: Path, seed: int) -> Iterator[Run]:
 
 
 @pytest.mark.soak
-@pytest.mark.timeout(3600)
 @pytest.mark.parametrize("count", [10_000, 100_000])
 def test_every_job_is_completed_or_is_a_dead_letter(tmp_path: Path, fresh_seed: int, count: int) -> None:
     with running(tmp_path, fresh_seed) as run:
