@@ -322,6 +322,11 @@ _STREAMS_KEYS: Final = {
 """Settings that a group can override: for each field, the broker keys of its default, minimum and maximum."""
 
 
+def _share_group_config(config: BrokerConfig, texts: Mapping[str, str]) -> ShareGroupConfig:
+    assigns_all = GROUP_KEYS[ASSIGN_ALL].parse(texts.get(ASSIGN_ALL, "false"))
+    return ShareGroupConfig(**group_settings(config, _SHARE_KEYS, texts), assigns_all=assigns_all)
+
+
 def group_config(config: BrokerConfig, image: MetadataImage) -> GroupConfig:
     """Build the state machine's settings from the broker configuration and the per-group overrides."""
     of_groups = {resource.name: texts for resource, texts in image.configs.items() if resource.type == GROUP_RESOURCE}
@@ -344,14 +349,8 @@ def group_config(config: BrokerConfig, image: MetadataImage) -> GroupConfig:
         consumer_assignors=tuple(CONSUMER_ASSIGNORS[name] for name in config.names("group.consumer.assignors")),
         migration_policy=MigrationPolicy(config.string("group.consumer.migration.policy").lower()),
         consumer_regex_refresh_interval_ms=config.integer("group.consumer.regex.refresh.interval.ms"),
-        share_defaults=ShareGroupConfig(**group_settings(config, _SHARE_KEYS, {})),
-        share_overrides={
-            name: ShareGroupConfig(
-                **group_settings(config, _SHARE_KEYS, texts),
-                assigns_all=GROUP_KEYS[ASSIGN_ALL].parse(texts.get(ASSIGN_ALL, "false")),
-            )
-            for name, texts in of_groups.items()
-        },
+        share_defaults=_share_group_config(config, {}),
+        share_overrides={name: _share_group_config(config, texts) for name, texts in of_groups.items()},
         streams_defaults=streams_group_config(config, {}),
         streams_overrides={name: streams_group_config(config, texts) for name, texts in of_groups.items()},
         streams_group_max_size=config.integer("group.streams.max.size"),

@@ -149,7 +149,8 @@ class ShareReads:
                 )
             except (KafkaError, OSError):
                 return None  # `read` waits for a download, or reports the error
-            if found is None or not (chunk := Chunk(read, *found)).serves(read):
+            chunk = None if found is None else Chunk(read, *found)
+            if chunk is None or not chunk.serves(read):
                 return None
             if chunk.last_offset >= read.offset + read.count:
                 self._keep(led, chunk)

@@ -277,7 +277,7 @@ class SharePartitions:
         return self._histories.get(key) or History()
 
     def _kept_history(self, key: ShareKey) -> History:
-        history = self._histories[key] = self._histories.pop(key, None) or History()
+        history = self._histories[key] = self._histories.pop(key, History())
         if len(self._histories) > HISTORIES_MAX:
             del self._histories[next(iter(self._histories))]
         return history
