@@ -75,10 +75,11 @@ def stored(servers: str, topic: str) -> list[Any]:
 
 
 def migrate(old: str, new: str, *options: str) -> Any:
-    """Run `ottla migrate`. Return its JSON output, or its standard error if it fails."""
+    """Run `ottla migrate`, which must succeed, and return its JSON output."""
     command = [*OTTLA, "migrate", "--from", old, "--to", new, "--json", *options]
     done = subprocess.run(command, capture_output=True, text=True, timeout=180, check=False)
-    return done.stderr if done.returncode else json.loads(done.stdout)
+    assert done.returncode == 0, done.stderr
+    return json.loads(done.stdout)
 
 
 @contextmanager

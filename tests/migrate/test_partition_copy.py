@@ -195,3 +195,9 @@ def test_errors_are_retried_or_stop_the_copy(cluster: str, code: str, stops: boo
 def test_group_offsets_are_capped_and_have_no_epoch() -> None:
     committed = {AT: OffsetAndMetadata(9, 4, "m"), TopicPartition("other", 0): OffsetAndMetadata(1)}
     assert offsets_to_commit(committed, {AT: 7}) == {AT: OffsetAndMetadata(7, -1, "m")}
+
+
+def test_a_response_that_is_processed_late_does_not_make_the_copy_current() -> None:
+    step(copy := resumed(tombstone_retention_s=60), response(batch(0), end=2), now_s=99)
+    step(copy, response(batch(5)), now_s=99)
+    assert copy.doubts_tombstones

@@ -103,10 +103,10 @@ def _summary(migration: Migration, *, dry_run: bool, only_verify: bool) -> tuple
     if migration.access is not None:
         fields |= migration.access.counts
         counts += f" ACLs: {fields['acls']}. Quotas: {fields['quotas']}."
+    lines = [f"Records copied: {fields['records']}. Size: {size(fields['bytes'])}. {counts}"]
     if dry_run:
         fields["bytes"] = migration.bytes_left()
-        return f"Would copy: {', '.join(fields['read_only'])}\nTo move: {size(fields['bytes'])}. {counts}", fields
-    lines = [f"Records copied: {fields['records']}. Size: {size(fields['bytes'])}. {counts}"]
+        lines = [f"Would copy: {', '.join(fields['read_only'])}", f"To move: {size(fields['bytes'])}. {counts}"]
     if migration.verified is not None:
         fields["verified"] = migration.verified
         lines.append(f"Records compared: {migration.verified}.")
@@ -201,7 +201,8 @@ def migrate(
             is_dry=dry_run,
         )
         if not only_verify:
-            await list_omissions(reader, report, with_acls=acls)
+            with anyio.move_on_after(LAST_PASS_S if force else None):
+                await list_omissions(reader, report, with_acls=acls)
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(_show_progress, migration)
             with anyio.CancelScope() as scope:

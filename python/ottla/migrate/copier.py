@@ -25,20 +25,24 @@ SCHEMAS: Final = TopicPartition(SCHEMAS_TOPIC, 0)
 FETCH_BYTES_MAX: Final = 8 << 20
 FETCH_BYTES_TOTAL: Final = 32 << 20
 """The limit for the responses of all brokers together. A larger batch is still fetched whole."""
-SAMPLE_BYTES: Final = 256 << 10
+SAMPLE_BYTES: Final = 64 << 10
 WAIT_MS: Final = 500
 TICK_S: Final = 0.1
 REPORT_S: Final = 5.0
+REPORT_AGE_MAX_S: Final = 40.0
+"""The target dates a report by its arrival, so an older end offset of the source is not reported."""
+CONCURRENT_CHECKS: Final = 8
 PATIENCE_S: Final = 60.0
 """How long a pass retries a partition's error before it stops that partition."""
 MISSING_S: Final = 3.0
 """How long a topic must be absent from the source's metadata, which a restarted broker may serve incompletely."""
+DOUBT_NOTES: Final = "tombstones/"
 _SCHEMAS_TASK: Final = -1
 
 
 def doubt_note(copy: PartitionCopy) -> str:
     """Return the key of the note that says that a copy may lack tombstones."""
-    return f"tombstones/{copy.topic.topic_id}/{copy.at.partition}"
+    return f"{DOUBT_NOTES}{copy.topic.topic_id}/{copy.at.partition}"
 
 
 def _ids(copies: Iterable[PartitionCopy]) -> dict[str, uuid.UUID]:
@@ -64,7 +68,7 @@ class Copier:
         """The clusters whose metadata may be outdated."""
         self._busy: set[PartitionCopy] = set()
         self._missing_since: dict[str, float] = {}
-        self._fetched_since_report: set[PartitionCopy] = set()
+        self._fetched_since_report: dict[PartitionCopy, float] = {}
         self._schemas_lock = anyio.Lock()
 
     def add(self, topic: TopicCopy, partitions: int) -> None:
@@ -127,8 +131,9 @@ class Copier:
 
     async def report(self) -> None:
         """Store each partition's lag and error in the target, for its console and metrics. Raises KafkaError."""
-        fetched, self._fetched_since_report = self._fetched_since_report, set()
-        await self._report(self.copies.values(), fetched)
+        fetched, self._fetched_since_report = self._fetched_since_report, {}
+        oldest_s = anyio.current_time() - REPORT_AGE_MAX_S
+        await self._report(self.copies.values(), {copy for copy, sent_s in fetched.items() if sent_s > oldest_s})
 
     async def _report(self, copies: Iterable[PartitionCopy], fetched: Collection[PartitionCopy]) -> None:
         updates = {}
@@ -236,7 +241,7 @@ class Copier:
             for copy, data in fetched:
                 if append := copy.on_fetched(data, had_room=with_data in ([], [copy]), now_s=now_s):
                     appends[copy] = append
-            self._fetched_since_report.update(copy for copy, _ in fetched)
+            self._fetched_since_report |= {copy: copy.requested_s for copy, _ in fetched}
             fetched.clear()
             if appends and await self._has_schemas(appends):
                 await self._append(await self._store(appends))
@@ -280,13 +285,14 @@ class Copier:
             return
         states = {(t.name, p.partition_index): p for t in described.topics for p in t.partitions}
         for copy, row in found:
-            if error := requests.error_of(row):
-                self._fail([copy], "target", error)  # another command is appending
+            if mismatch := requests.error_of(row):
+                self._fail([copy], "target", mismatch)  # another command is appending
             else:
                 stored = states.get(copy.at, DescribedMirrorPartition())
-                age_s = (described.now_ms - stored.reported_ms) / 1000
+                age_ms = described.now_ms - stored.reported_ms
+                age_s = age_ms / 1000 + REPORT_AGE_MAX_S if age_ms >= 0 else math.inf
                 end = probes[copy.at].end_offset
-                copy.resume(row.log_start_offset, end, stored, age_s if age_s >= 0 else math.inf, anyio.current_time())
+                copy.resume(row.log_start_offset, end, stored, age_s, anyio.current_time())
 
     async def _validate(self, copies: Sequence[PartitionCopy]) -> None:
         current = {copy: self._source.view.leader_epoch(copy.at) for copy in copies}
@@ -295,11 +301,18 @@ class Copier:
         last = {copy: epoch for copy in copies if (epoch := copy.last_epoch()) is not None}
         rows = await requests.epoch_ends(self._source, {copy.at: (current[copy], last[copy]) for copy in last})
         checked = dict(self._succeeded("source", last, rows))
-        for copy in copies:
-            if copy in checked:
-                copy.check_epoch_end(checked[copy].leader_epoch, checked[copy].end_offset)
-            if (copy in checked or copy not in last) and await self._compare_last_record(copy):
-                copy.validated_epoch = current[copy]
+        for copy, row in checked.items():
+            copy.check_epoch_end(row.leader_epoch, row.end_offset)
+        waiting = (copy for copy in copies if copy in checked or copy not in last)
+
+        async def compare() -> None:
+            for copy in waiting:
+                if await self._compare_last_record(copy):
+                    copy.validated_epoch = current[copy]
+
+        async with anyio.create_task_group() as tasks:
+            for _ in range(min(len(copies), CONCURRENT_CHECKS)):
+                tasks.start_soon(compare)
 
     async def _compare_last_record(self, copy: PartitionCopy) -> bool:
         """Return False if the comparison must be repeated later."""
@@ -330,6 +343,8 @@ class Copier:
             )
             for copy in copies
         }
+        for copy in copies:
+            copy.requested_s = anyio.current_time()
         rows = await requests.fetch(self._source, wanted, _ids(copies), bytes_max=bytes_max, wait_ms=wait_ms)
         outside = {
             copy: None

@@ -7,7 +7,7 @@ from typing import Any, Final
 
 import anyio
 
-from ottla.client import Admin, ConfigSource, ResourceType, TopicPartition
+from ottla.client import Admin, ConfigSource, GroupListing, ResourceType, TopicPartition
 from ottla.errors import ErrorCode, KafkaError
 from ottla.migrate.core.groups import offsets_to_commit
 from ottla.migrate.plan import Report, Selection
@@ -18,6 +18,10 @@ CONCURRENT_GROUPS: Final = 16
 RENEWAL_S: Final = 3600.0
 """How often unchanged offsets are committed again, since the target expires those of a group without members."""
 HAS_MEMBERS: Final = (ErrorCode.UNKNOWN_MEMBER_ID, ErrorCode.NON_EMPTY_GROUP)
+
+
+def _with_members(groups: Collection[GroupListing]) -> set[str]:
+    return {group.group_id for group in groups if group.state.lower() not in ("empty", "dead")}
 
 
 class Groups:
@@ -49,6 +53,7 @@ class Groups:
             self._report.fail("groups", f"the source cannot list all of them: {error}")
             return
         self._report.succeed("groups")
+        self._report.reconsider("group")
         kinds = dict.fromkeys(queues, "share") | {group.group_id: group.kind.lower() for group in listed}
         waiting = iter([group for group in sorted(kinds) if self._selection.copies_group(group)])
         existing = {group.group_id for group in listed}
@@ -57,7 +62,6 @@ class Groups:
             for group in waiting:
                 try:
                     await self._sync_group(group, kinds[group], ends if group in existing else {}, queues, is_final)
-                    self._report.succeed(f"group {group}")
                 except KafkaError as error:
                     if error.code in HAS_MEMBERS:
                         self.active.add(group)
@@ -68,7 +72,10 @@ class Groups:
         async with anyio.create_task_group() as tasks:
             for _ in range(CONCURRENT_GROUPS):
                 tasks.start_soon(work)
-        self.active_in_source = {g.group_id for g in listed if g.state.lower() not in ("empty", "dead")} & self.copied
+        self.active_in_source = _with_members(listed) & self.copied
+        if self._is_dry:
+            self.active = _with_members(await self._target.groups.list_groups()) & self.copied
+            self.copied -= self.active
 
     async def _sync_group(
         self, group: str, kind: str, ends: Mapping[TopicPartition, int], queues: Collection[str], is_final: bool
@@ -125,5 +132,5 @@ class Groups:
 
         if wanted != self._settings.get(group):
             for text in (await apply_accepted(wanted, alter)).values():
-                self._report.omit(f"the setting {text} of group {group}")
+                self._report.omit(f"group {group}'s setting {text}")
             self._settings[group] = wanted

@@ -13,15 +13,16 @@ import anyio
 from ottla._common.queues import QUEUE_GROUP
 from ottla._protocol.messages.describe_mirrors import DescribedMirrorTopic
 from ottla.client import EARLIEST, LATEST, Admin, TopicPartition
+from ottla.console.formatting import size
 from ottla.errors import KafkaError
 from ottla.migrate import requests
 from ottla.migrate.access import Access
-from ottla.migrate.copier import PATIENCE_S, Copier, doubt_note
+from ottla.migrate.copier import DOUBT_NOTES, PATIENCE_S, Copier, doubt_note
 from ottla.migrate.core.partition import PartitionCopy
 from ottla.migrate.groups import Groups
 from ottla.migrate.plan import SCHEMAS_TOPIC, MigrationError, Report, Selection, some_of
 from ottla.migrate.requests import Mirrors
-from ottla.migrate.topics import SourceTopic, Topics
+from ottla.migrate.topics import REPLICATION_FACTOR, SourceTopic, Topics
 from ottla.migrate.verify import compare
 
 ROUND_S: Final = 2.0
@@ -56,11 +57,14 @@ async def promote_without_source(target: Admin, selection: Selection, report: Re
         raise MigrationError("the target has no copy that matches --topics")
     if len(sources := {topic.source_cluster_id for topic in topics if not topic.is_promoted}) > 1:
         raise MigrationError(f"the target has copies from the clusters {some_of(sources)}: select one's with --topics")
+    notes = (await Mirrors(target.network, min(sources)).describe((), notes=True)).notes if sources else ()
     await mirrors.promote({topic.name: topic.topic_id for topic in topics})
     ends: Mapping[TopicPartition, int] = {}
     with suppress(KafkaError), anyio.move_on_after(FORCED_PATIENCE_S):
         ends = await promotion_offsets(target, topics)
     for topic in topics:
+        if any(note.key.startswith(f"{DOUBT_NOTES}{topic.topic_id}/") for note in notes):
+            report.notice(f"{topic.name} may lack tombstones, because its copy lagged beyond delete.retention.ms")
         lacks = []
         for each in topic.partitions:
             at = TopicPartition(topic.name, each.partition_index)
@@ -184,6 +188,11 @@ class Migration:
                 copy.stop(copy.trouble)
         await self._name_transactions([copy for copy in self._copies if 0 <= copy.source_stable < copy.source_end])
         await self._check_promoted()
+        with suppress(KafkaError):
+            free = [each.usable_bytes for each in await self._target.describe_log_dirs()]
+            replicas = min(REPLICATION_FACTOR, len(self._target.network.view.brokers))
+            if min(free, default=-1) >= 0 and (needed := self.bytes_left() * replicas) > sum(free):
+                self._report.notice(f"the target has {size(sum(free))} free, and needs {size(needed)} without tiering")
         await self._sync_others(is_final=False, ends={copy.at: max(0, copy.source_end) for copy in self._copies})
 
     async def copy(self, *, force: bool = False, then_promote: bool = False, may_be_empty: bool = False) -> None:

@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from typing import Final
 
+from ottla._common.queues import DELAY_SUFFIX, dead_letter_topic
 from ottla._common.topics import is_internal
 from ottla.connect.connectors.mirror.config import matches
 from ottla.console.formatting import some
@@ -35,7 +36,9 @@ class Selection:
     def names(self, topic: str) -> bool:
         """Return whether the user has selected a topic. One that starts with `__` must be given by its name."""
         is_hidden = is_internal(topic) or (topic.startswith("__") and topic not in self.topics)
-        return matches(self.topics, topic) and not is_hidden and not matches(self.exclude, topic)
+        # A queue's name also selects its delayed jobs and its dead letters.
+        names = {topic, topic.removesuffix(DELAY_SUFFIX), topic.removeprefix(dead_letter_topic(""))}
+        return any(matches(self.topics, name) for name in names) and not is_hidden and not matches(self.exclude, topic)
 
     def copies(self, topic: str) -> bool:
         """Return whether to copy a topic. Records are useless without their schemas."""
@@ -72,6 +75,10 @@ class Report:
 
     def succeed(self, subject: str) -> None:
         self.errors.pop(subject, None)
+
+    def reconsider(self, kind: str) -> None:
+        """Remove the errors of all topics or all groups, before they are checked again."""
+        self.errors = {subject: text for subject, text in self.errors.items() if not subject.startswith(f"{kind} ")}
 
     def lose(self, text: str) -> None:
         if self.notice(text):

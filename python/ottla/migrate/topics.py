@@ -97,7 +97,7 @@ async def apply_accepted(
     settings: Mapping[str, str], apply: Callable[[Mapping[str, str]], Awaitable[None]]
 ) -> dict[str, str]:
     """Apply settings, without those that the target rejects by name. Return the reason for each of those."""
-    left, rejected = dict(settings), {}
+    left, rejected = dict(settings), dict[str, str]()
     while True:
         try:
             await apply(left)
@@ -107,7 +107,7 @@ async def apply_accepted(
             named += [name for name in ("remote.storage.enable", "diskless.enable") if left.get(name) == "true"]
             if error.code is not ErrorCode.INVALID_CONFIG or not named:
                 raise
-            rejected[named[0]] = f"{named[0]}={left.pop(named[0])} ({error})"
+            rejected[named[0]] = f"{named[0]}={left.pop(named[0])}: {str(error).split(': ', 1)[-1]}"
 
 
 class Topics:
@@ -147,6 +147,7 @@ class Topics:
 
     async def sync(self) -> None:
         """Bring `found` up to date, and give each of its topics a copy with all partitions and settings."""
+        self._report.reconsider("topic")
         views, self.created = await self.selected(), set()
         there = {view.name: view for view in await self._target.topics.list_topics()}
         mirrors = {topic.name: topic for topic in (await self._mirrors.describe()).topics}
@@ -166,7 +167,7 @@ class Topics:
                 if isinstance(error, KafkaError) and error.code is ErrorCode.NETWORK_EXCEPTION:
                     raise
                 if name == SCHEMAS_TOPIC and isinstance(error, _Obstacle) and not self._is_dry:
-                    raise MigrationError(f"topic {name}: {error}. Schemas cannot keep their ids") from error
+                    raise MigrationError(f"topic {name}: {error}. Nothing is copied without its schemas") from error
                 self._report.fail(f"topic {name}", error)
                 if isinstance(error, _Obstacle):
                     self.found.pop(name, None)
@@ -204,7 +205,6 @@ class Topics:
         if (mirror is None and not self._is_dry) or (mirror is not None and not mirror.is_promoted):
             await self._sync_settings(name, entries, is_new=mirror is None and there is None)
         self.found[name] = SourceTopic(view, values_of(entries), mirror, now_s)
-        self._report.succeed(f"topic {name}")
 
     # ---- creation ----
 
@@ -244,7 +244,8 @@ class Topics:
                     # Registries also write records without content, to find the end of the topic and their writer.
                     keys = [record.key or b"" for record in await reader.read(ends[at].offset)]
                     if any(b'"NOOP"' not in key or ISSUED_IDS.encode() in key for key in keys):
-                        raise _Obstacle("the target has other schemas or registry settings. Use an empty target")
+                        text = "the target has other schemas or registry settings, so the ids cannot be kept"
+                        raise _Obstacle(f"{text}. Use an empty target, or --exclude {view.name}")
         elif used:
             raise _Obstacle(
                 f"the target already has records in {some_of(used)}. Delete the topic there, or --exclude it"
@@ -281,7 +282,7 @@ class Topics:
     def _omit(self, topic: str, rejected: Mapping[str, str]) -> None:
         for name, text in rejected.items():
             self._rejected.add((topic, name))
-            self._report.omit(f"the setting {text} of {topic}")
+            self._report.omit(f"{topic}'s setting {text}")
 
     async def _sync_settings(self, topic: str, source: Sequence[ConfigEntry], *, is_new: bool) -> None:
         configs = self._target.configs

@@ -1,6 +1,6 @@
 """Compares a partition in two clusters record by record.
 
-It decodes with the consumer's code, and shares nothing with the rewriting of batches that it checks.
+It decodes with the consumer's code, and shares only the parser of formats v0 and v1 with the rewriting that it checks.
 """
 
 from __future__ import annotations
@@ -9,25 +9,46 @@ import sqlite3
 from bisect import bisect_left
 from collections.abc import Callable, Sequence
 from contextlib import closing
+from itertools import takewhile
 from operator import attrgetter
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 import anyio
 
+from ottla._native import decode_batches
 from ottla.client import EARLIEST, LATEST, OffsetsClient, TopicPartition
 from ottla.client.lowlevel import Network, fetch, records_of
 from ottla.errors import ErrorCode, KafkaError
 
 FETCH_BYTES: Final = 256 << 10
 EMPTY_FETCHES_MAX: Final = 10
+MAGIC_AT: Final = 16
 FIELDS: Final = ("offset", "key", "value", "headers", "timestamp_ms")
 _fields: Final = attrgetter(*FIELDS)
 _offset: Final = attrgetter("offset")
 
 
+class _OldRecord(NamedTuple):
+    offset: int
+    timestamp_ms: int
+    key: bytes | None
+    value: bytes | None
+    headers: object
+
+
 def _short(value: object) -> str:
     text = repr(value)
     return text if len(text) <= 60 else f"{text[:57]}..."
+
+
+def _old_records(at: TopicPartition, position: int, data: bytes) -> tuple[list[Any], int]:
+    """Like `records_of`, for data that starts in format v0 or v1, which has no transactions."""
+    try:
+        batches = list(takewhile(lambda batch: not batch.transactional, decode_batches(data)))
+    except ValueError as error:
+        raise KafkaError(ErrorCode.CORRUPT_MESSAGE, f"{at} at offset {position}: {error}") from error
+    records = [_OldRecord(*row) for batch in batches for row in batch.records if row[0] >= position]
+    return records, batches[-1].last_offset + 1 if batches else position
 
 
 class Reader:
@@ -47,21 +68,27 @@ class Reader:
     async def fill(self, end: int) -> None:
         """Fetch, unless records are left. Offsets up to `end` for which the broker has no batch are a gap."""
 
-        async def once() -> tuple[list[Any], int]:
+        async def once() -> Any:
             try:
-                data = await fetch(self._network, self._at, self.position, bytes_max=FETCH_BYTES, read_committed=True)
+                return await fetch(self._network, self._at, self.position, bytes_max=FETCH_BYTES, read_committed=True)
             except KafkaError as error:
                 if error.retriable:
                     await self._network.refresh([self._at.topic])
                 raise
-            return records_of(self._at, self.position, data)
 
         for attempt in range(EMPTY_FETCHES_MAX):
             if self.fetched > self.position:
                 return
             await anyio.sleep(attempt / 10)
-            self._records, self.fetched = await self._network.retrying(once)
-        self.fetched = self.fetched if self.fetched > self.position else end
+            data = await self._network.retrying(once)
+            if data.records and len(data.records) > MAGIC_AT and data.records[MAGIC_AT] < 2:
+                self._records, self.fetched = _old_records(self._at, self.position, bytes(data.records))
+            else:
+                self._records, self.fetched = records_of(self._at, self.position, data)
+        if self.fetched <= self.position:
+            if data.records:
+                raise KafkaError(ErrorCode.CORRUPT_MESSAGE, f"{self._at} has an incomplete batch at {self.position}")
+            self.fetched = end
 
     def take(self, end: int) -> list[Any]:
         """Return the fetched records below an offset."""

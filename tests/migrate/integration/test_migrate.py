@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import random
+import re
 import signal
 import threading
 import time
@@ -134,7 +135,9 @@ def test_a_setting_that_the_target_rejects_is_listed(new: EmbeddedBroker, run: A
             produce(old.bootstrap_servers, topic, numbered(5))
         done = run(old, new).json
         assert done["records"] == 10
-        assert {"diskless.enable=true", "remote.storage.enable=true"} <= set(" ".join(done["not_copied"]).split())
+        assert {"diskless.enable=true", "remote.storage.enable=true"} <= set(
+            re.findall(r"\S+=true", " ".join(done["not_copied"]))
+        )
 
 
 def test_a_group_with_members_in_the_target_keeps_its_offsets(

@@ -113,7 +113,10 @@ def test_a_queue_keeps_its_settings_and_its_unfinished_and_delayed_jobs(run: Any
         at = TopicPartition("jobs", 0)
         wait_until(lambda: [row.lag for row in old.admin.groups.lag(old.admin.groups.describe("jobs"))] == [2])
         assert run(old, new, "--dry-run").json["errors"] == []
-        assert "Up to 1 finished records will be delivered again" in run(old, new, "--promote", "--verify").err
+        assert (
+            "Up to 1 finished records will be delivered again"
+            in run(old, new, "--topics", "jobs,idle", "--promote", "--verify").err
+        )
         assert new.admin.groups.share_offsets("jobs") == {at: 1}
         for kind, name in ((ResourceType.GROUP, "idle"), (ResourceType.GROUP, "jobs"), (ResourceType.TOPIC, "jobs")):
             assert new.admin.configs.describe(kind, name) == old.admin.configs.describe(kind, name)

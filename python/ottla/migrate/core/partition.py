@@ -83,6 +83,8 @@ class PartitionCopy:
     """Whether this pass has applied a fetch, and with it the source's log start offset."""
     follows_start: bool = True
     has_begun: bool = False
+    requested_s: float = 0.0
+    """When the last fetch was sent. Its response is no newer than that, however late it is processed."""
     complete_s: float = -math.inf
     """The last time at which the copy lacked no tombstone for any of its records."""
     doubts_tombstones: bool = False
@@ -222,11 +224,11 @@ class PartitionCopy:
         if end == position < self.source_end:
             end = self.end  # the source's log may start inside a batch, so wait for that batch
         if self.end == 0:
-            self.complete_s = now_s
+            self.complete_s = self.requested_s
         is_late = now_s - self.complete_s > self.topic.tombstone_retention_s / 2
         raises_doubt = (made.has_holes or made.next_offset < end) and is_late and not self.doubts_tombstones
         if end >= self.source_end:
-            self.complete_s = now_s
+            self.complete_s = self.requested_s
         start = min(end, max(self.source_start, data.log_start_offset if self.follows_start else 0))
         if end == self.end and start <= self.start:
             self.is_fetched, self.trouble = True, None
