@@ -13,6 +13,9 @@ class SimulatedDisk:
     def read_file(self, path: str) -> bytes:
         """Return a file's content. May raise `OSError`."""
 
+    def remove_file(self, path: str) -> None:
+        """Remove a file. May raise `OSError`."""
+
     @property
     def is_down(self) -> bool:
         """Whether the crash scheduled by `crash_after` has happened. From then on, every call fails."""

@@ -42,6 +42,10 @@ impl SimulatedDisk {
         Ok(self.0.read(&path)?)
     }
 
+    fn remove_file(&self, path: PathBuf) -> PyResult<()> {
+        Ok(self.0.remove_file(&path)?)
+    }
+
     #[getter]
     fn is_down(&self) -> bool {
         self.0.is_down()

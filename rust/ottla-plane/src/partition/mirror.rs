@@ -67,8 +67,10 @@ impl State {
     }
 
     /// Moves the log start offset with the high watermark, so that no reader sees records that the source has deleted.
+    ///
+    /// That ends with the promotion: the append may have been lost, and producers then get the offsets below its start.
     pub(super) fn follow_source_start(&mut self) {
-        if self.source_start_offset > 0 && self.leader.is_leader {
+        if self.source_start_offset > 0 && self.leader.is_leader && self.is_read_only() {
             let offset = self.source_start_offset.min(self.high_watermark.offset);
             self.advance_log_start_offset(offset);
             if offset == self.source_start_offset {
