@@ -84,6 +84,7 @@ class BrokerProcess:
         for key, value in self.settings.items():
             command += ["--set", f"{key}={value}"]
         environment = {k: v for k, v in os.environ.items() if not k.startswith("OTTLA_")}
+        self.output_path.parent.mkdir(parents=True, exist_ok=True)
         with self.output_path.open("ab") as output:
             self._process = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=output, env=environment)
 
