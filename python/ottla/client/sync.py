@@ -355,6 +355,7 @@ class ShareConsumer(_Client[_share_consumer.ShareConsumer[Any, Any]], Generic[K,
     subscribe = _blocking(_share_consumer.ShareConsumer.subscribe)
     renew = _blocking(_share_consumer.ShareConsumer.renew)
     commit = _blocking(_share_consumer.ShareConsumer.commit)
+    assignment = _plain(_share_consumer.ShareConsumer.assignment)
     delivery_count = _plain(_share_consumer.ShareConsumer.delivery_count)
     accept = _plain(_share_consumer.ShareConsumer.accept)
     release = _plain(_share_consumer.ShareConsumer.release)

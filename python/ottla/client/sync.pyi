@@ -665,6 +665,8 @@ class ShareConsumer(Generic[K, V]):
         Raises:
             KafkaError: An acknowledgement failed since the last `commit`. Its records may be redelivered.
         """
+    def assignment(self) -> list[TopicPartition]:
+        """Return the partitions from which this member acquires records, sorted. It is empty until it has joined."""
     def delivery_count(self, record: ConsumerRecord[Any, Any]) -> int:
         """Return how often a record has been delivered, including this time.
 

@@ -9,6 +9,7 @@ import uuid
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from typing import Any, Generic, Literal, Self, Unpack
 
+from ottla._common.topic_partition import TopicPartition
 from ottla._native import ConsumerRecord
 from ottla.client._base import Client
 from ottla.client._configuration import SHARE_CONSUMER, accepts_config
@@ -147,6 +148,13 @@ class ShareConsumer(Client, Generic[K, V]):
                 )
             membership.group_id = names[0]
         reader.subscribe(names)
+
+    @locked
+    def assignment(self) -> list[TopicPartition]:
+        """Return the partitions from which this member acquires records, sorted. It is empty until it has joined."""
+        names = {topic.topic_id: topic.name for topic in self.network.view.topics.values()}
+        places = self._membership.assignment
+        return sorted(TopicPartition(names[topic_id], index) for topic_id, index in places if topic_id in names)
 
     # Jobs
 
