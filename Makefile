@@ -9,7 +9,7 @@
 #   make docs         the documentation site and its examples; `make test-site` checks its search in a browser
 #   make coverage     line and branch coverage of the Python package; `make hooks` installs the pre-commit hooks
 #   make check-wheel  the installed wheel, on each of PYTHONS
-#   make test-wheel   the CLI, client and Streams tests against that wheel, on the newest Python
+#   make test-wheel   the CLI, client, framework and Streams tests against that wheel, on the newest Python
 #   make compat       other projects' clients; `make connect` real databases and other servers
 #   make soak         the long runs, SOAK_SECONDS each, and all Python tests on each of PYTHONS
 #   make test-portable  all Python tests with the fallbacks for macOS; `make test-upgrade` from PREVIOUS_RELEASE
@@ -127,7 +127,7 @@ check-wheel: wheel $(TEST_DEPS) $(PYTHONS:%=.tools/python-%/bin/python)
 	  --wheel $(WHEEL) $(PYTHONS:%=--python .tools/python-%/bin/python)
 
 # `make test-wheel-3.12 WHEEL_TESTS=tests/broker` chooses another Python and other tests.
-WHEEL_TESTS ?= tests/cli tests/client tests/streams
+WHEEL_TESTS ?= tests/cli tests/client tests/frameworks tests/streams
 test-wheel: test-wheel-$(lastword $(PYTHONS))
 
 test-wheel-%: wheel .tools/python-%/bin/python

@@ -28,6 +28,8 @@ nav:
       - Develop:
           - Python client: client.md
           - Job queues: queues.md
+          - Celery: celery.md
+          - Django Tasks: django.md
           - Testing: testing.md
           - Schemas: schemas.md
           - Schema registry: registry.md

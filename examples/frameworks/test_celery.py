@@ -1,4 +1,4 @@
-"""Celery: Ottla is the message broker, through Celery's `confluentkafka://` transport."""
+"""Celery: Ottla is the message broker, through the `ottla://` transport."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from ottla.testing.broker import EmbeddedBroker
 
 
 def test_a_worker_runs_a_task(ottla_broker: EmbeddedBroker, ottla_topic: str) -> None:
-    app = Celery("shop", broker=f"confluentkafka://{ottla_broker.bootstrap_servers}", backend="cache+memory://")
+    app = Celery("shop", broker=f"ottla://{ottla_broker.bootstrap_servers}", backend="cache+memory://")
     app.conf.task_default_queue = ottla_topic
 
     @app.task(name="add")

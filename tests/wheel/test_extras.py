@@ -46,6 +46,13 @@ EXTRAS = {
         python("from ottla.client import serializers; serializers.avro('http://r', '\"int\"')"),
     ),
     "cassandra": connector("CassandraSource", "cassandra"),
+    "celery": Extra(
+        "celery",
+        python(
+            "import importlib.util as u\nif not u.find_spec('celery'): import ottla.celery\n"
+            "import celery\ncelery.Celery(broker='ottla://{servers}').send_task('t')"
+        ),
+    ),
     "connect": Extra(
         "connect.runtime connect.convert connect.schema_converters connect.connectors.monitoring.otlp "
         "connect.auto_converter _schemas.protobuf _schemas.protobuf_imports _schemas.protobuf_types testing.sinks",
@@ -53,6 +60,7 @@ EXTRAS = {
         "/connector-plugins",
     ),
     "console": Extra("console", "ottla console --port 0 -b {servers}", "/"),
+    "django": Extra("django", python("import ottla.django")),
     "hdfs": connector("HdfsSink", "files.hdfs"),
     "iceberg": Extra("connect.connectors.iceberg", "ottla tables sync t --location table --until-end -b {servers}"),
     "kerberos": Extra(
@@ -159,6 +167,8 @@ def test_each_extra_works_alone(project: Environment, servers: str, subtests: py
         with subtests.test(name):
             if name == "kerberos" and not shutil.which("krb5-config"):
                 pytest.skip("gssapi is compiled against libkrb5-dev, which is not installed")
+            if name == "django" and project.run("python -V").startswith("Python 3.11"):
+                pytest.skip("Django 6 needs Python 3.12")
             project.install(name)
             imported = project.run(f"python imports.py only {extra.modules}").split()
             assert {f"ottla.{module}" for module in extra.modules.split()} <= set(imported)

@@ -2,9 +2,9 @@
 
 Applications need only `ottla.client`. This module adds:
 
-- Requests: `Network` (the `network` attribute of an open client) sends any Kafka request. `fetch`, `records_of`,
-  `list_offsets` and `FETCH_VERSION_MAX` read a partition without a consumer. `check_positions` finds
-  the stored positions that belong to another history.
+- Requests: `Network` (the `network` attribute of an open client) sends any Kafka request, to a node id or to
+  `BOOTSTRAP_NODE`. `fetch`, `records_of`, `list_offsets` and `FETCH_VERSION_MAX` read a partition without a consumer.
+  `check_positions` finds the stored positions that belong to another history.
 - Custom group protocols: `ClassicMember` drives the state machine `Membership` (with `MemberState`, `Outcome` and
   the clock `now_ms`). `Assignor`, `Subscriptions`, `MemberSubscription`, `decode_subscription` and
   `MalformedSubscription` cover the embedded consumer protocol.
@@ -35,7 +35,7 @@ __all__ = [
     "decode_subscription", "fetch", "known_timestamp", "list_offsets", "now_ms", "partition_for", "record_batch",
     "records_of", "ensure_state_topic", "submit", "default_security_settings", "wait_for_schema",
     "DEAD_LETTER_PRODUCER", "DEAD_LETTER_TOPIC", "LARGE_LETTER_BYTES", "admit_dead_letter", "error_headers",
-    "letter_bytes", "write_dead_letter",
+    "letter_bytes", "write_dead_letter", "BOOTSTRAP_NODE",
 ]  # fmt: skip
 
 if TYPE_CHECKING:
@@ -52,7 +52,7 @@ if TYPE_CHECKING:
     from ottla.client._consumer.member import ClassicMember, now_ms
     from ottla.client._deferred import wait_for_schema
     from ottla.client._environment import default_security_settings
-    from ottla.client._network.network import Network
+    from ottla.client._network.network import BOOTSTRAP_NODE, Network
     from ottla.client._network.peek import FETCH_VERSION_MAX, fetch, list_offsets, records_of
     from ottla.client._network.positions import check_positions
     from ottla.client._network.signal import Event, block
@@ -84,7 +84,7 @@ else:
             "ottla.client._consumer.member": "ClassicMember now_ms",
             "ottla.client._deferred": "wait_for_schema",
             "ottla.client._environment": "default_security_settings",
-            "ottla.client._network.network": "Network",
+            "ottla.client._network.network": "BOOTSTRAP_NODE Network",
             "ottla.client._network.peek": "FETCH_VERSION_MAX fetch list_offsets records_of",
             "ottla.client._network.positions": "check_positions",
             "ottla.client._network.signal": "Event block",

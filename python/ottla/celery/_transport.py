@@ -1,0 +1,206 @@
+"""The kombu transport: one connection's settings, its channels, and its place in Celery's event loop."""
+
+from __future__ import annotations
+
+import itertools
+import os
+import socket
+import sys
+import time
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager, suppress
+from importlib.metadata import version
+from typing import Any, Final, TypeVar
+
+from kombu.exceptions import ConnectionError as BrokerConnectionError
+from kombu.transport import base
+from kombu.utils.url import url_to_parts
+
+from ottla._adapters import SECURITY_OPTIONS, SEND_OPTIONS, prefix_of, wait
+from ottla.celery import _cluster
+from ottla.celery._channel import Channel, unsupported
+from ottla.celery._exchanges import EXCHANGE_TYPES
+from ottla.client import ConnectionLost
+from ottla.client.lowlevel import Event, block
+from ottla.errors import KafkaError
+
+T = TypeVar("T")
+
+PORT: Final = 9092
+DELIVERY_SLICE_S: Final = 0.005
+"""How long messages are delivered before Celery's event loop handles acknowledgements and signals."""
+KOMBU_OPTIONS: Final = frozenset(
+    {
+        *("callback", "connect_retries_timeout", "errback", "interval_max", "interval_start", "interval_step"),
+        *("max_retries", "retry_errors", "confirm_publish"),
+    }
+)
+"""kombu reads these itself, and copies retry policies into the options. Every publish is confirmed."""
+ADVICE: Final = {
+    "global_keyprefix": "the path of the URL is the prefix",
+    "queue_name_prefix": "the path of the URL is the prefix",
+    "visibility_timeout": "remove it, because a worker renews the locks of its tasks",
+}
+
+
+class Unavailable(BrokerConnectionError):  # type: ignore[misc]
+    """The brokers did not complete a request in time. kombu connects again and retries."""
+
+
+class Transport(base.Transport):  # type: ignore[misc]
+    """kombu's `ottla://` transport."""
+
+    driver_type = driver_name = "ottla"
+    default_port = PORT
+    connection_errors = recoverable_connection_errors = (Unavailable,)
+    recoverable_channel_errors = ()
+    implements = base.Transport.implements.extend(asynchronous=True, exchange_type=EXCHANGE_TYPES)
+
+    def __init__(self, client: Any, **_: object) -> None:
+        self.client = client
+        self.channels: list[Channel] = []
+        self.exchange_types: dict[str, str] = {}
+        self._cluster: _cluster.Cluster | None = None
+        self._channel_ids = itertools.count(1)
+        self._arrived = Event()
+        self._pid = os.getpid()
+        self._hub: Any = None
+        self._sockets: tuple[socket.socket, socket.socket] | None = None
+        """The first becomes readable for the event loop when a message arrives."""
+        self._is_readable = False
+        # Celery enables these steps by the name of the driver. Without Mingle, a new worker would run revoked tasks.
+        for step in "Mingle", "Gossip":
+            if module := sys.modules.get(f"celery.worker.consumer.{step.lower()}"):
+                getattr(module, step).compatible_transports.add(self.driver_type)
+
+    def driver_version(self) -> str:
+        return version("ottla")
+
+    @property
+    def default_connection_params(self) -> dict[str, object]:
+        return {"hostname": "localhost", "port": PORT}
+
+    def _servers(self) -> list[str]:
+        """Return the addresses of the URL and of its alternates. The one that kombu has chosen is first."""
+        found = [(self.client.hostname, self.client.port)]
+        found += [url_to_parts(url if "://" in url else f"ottla://{url}")[1:3] for url in self.client.alt]
+        hosts = [(host or "localhost", port or PORT) for host, port in found]
+        return list(dict.fromkeys(f"[{host}]:{port}" if ":" in host else f"{host}:{port}" for host, port in hosts))
+
+    def _options(self) -> dict[str, Any]:
+        """Return the keywords for the clients. Raises `ValueError` for an option that they do not have."""
+        client = self.client
+        options = {name: value for name, value in client.transport_options.items() if name not in KOMBU_OPTIONS}
+        options |= client.ssl if isinstance(client.ssl, dict) else {}
+        for name in sorted(options.keys() - SECURITY_OPTIONS - SEND_OPTIONS):
+            others = f"it takes {', '.join(sorted(SEND_OPTIONS))} and the client's TLS and SASL settings"
+            raise unsupported(f"the option {name!r}", ADVICE.get(name, others))
+        if client.userid:
+            password = client.password() if callable(client.password) else client.password
+            login = {"sasl_username": client.userid, "sasl_password": password}
+            mechanism = client.login_method or "SCRAM-SHA-512"
+            options = {"security_protocol": "SASL_SSL", "sasl_mechanism": mechanism, **login, **options}
+        return {"client_id": "ottla-celery", **({"security_protocol": "SSL"} if client.ssl else {}), **options}
+
+    @property
+    def cluster(self) -> _cluster.Cluster:
+        """The clients. A connection that was inherited through a fork gets the child's."""
+        if self._cluster is None or self._cluster.pid != os.getpid():
+            prefix = prefix_of((self.client.virtual_host or "").strip("/"))
+            self._cluster = _cluster.acquire(self, self._servers(), prefix, self._options())
+        return self._cluster
+
+    @contextmanager
+    def translating_errors(self) -> Iterator[None]:
+        """Have kombu retry what is retriable. Other errors, such as a missing permission, reach the application."""
+        try:
+            yield
+        except TimeoutError as error:
+            raise Unavailable(f"{', '.join(self._servers())} did not respond in time") from error
+        except KafkaError as error:
+            if error.retriable or isinstance(error, ConnectionLost):
+                raise Unavailable(str(error)) from error
+            raise
+
+    def wait(self, function: Callable[..., Awaitable[T]], *args: object, timeout_s: float | None = None) -> T:
+        with self.translating_errors():
+            return wait(function, *args, timeout_s=timeout_s)
+
+    def establish_connection(self) -> Transport:
+        cluster, timeout_s = self.cluster, self.client.connect_timeout
+        try:
+            self.wait(cluster.probe, self._servers()[0] if len(cluster.users) == 1 else None, timeout_s)
+        except BaseException:
+            self.close_connection(self)
+            raise
+        return self
+
+    def close_connection(self, connection: object) -> None:
+        try:
+            for channel in tuple(self.channels):
+                with suppress(Unavailable):
+                    channel.close()
+        finally:
+            cluster, self._cluster = self._cluster, None
+            sockets, self._sockets = self._sockets, None
+            if sockets is not None:
+                if self._pid == os.getpid() and self._hub.readers.get(sockets[0].fileno()):
+                    self._hub.remove(sockets[0])
+                for one in sockets:
+                    one.close()
+            if cluster is not None and cluster.pid == os.getpid() and not sys.is_finalizing():
+                _cluster.release(self, cluster)
+
+    def create_channel(self, connection: Transport) -> Channel:
+        """After a failover to another URL, kombu calls this on the old transport, with the new one as `connection`."""
+        connection.channels.append(channel := Channel(connection, next(connection._channel_ids)))
+        return channel
+
+    def close_channel(self, channel: Channel) -> None:
+        channel.close()
+
+    def wake(self) -> None:
+        """Report from any thread that a message may have arrived."""
+        self._arrived.set()
+        if not self._is_readable and (sockets := self._sockets) is not None:
+            self._is_readable = True
+            with suppress(OSError):  # the connection is being closed
+                sockets[1].send(b"x")
+
+    def _deliver_one(self) -> bool:
+        for channel in tuple(self.channels):
+            if channel.deliver_one():
+                if channel in self.channels:
+                    self.channels.remove(channel)
+                    self.channels.append(channel)
+                return True
+        return False
+
+    def drain_events(self, connection: object, timeout: float | None = None, **_: object) -> None:
+        """Deliver one message. Raises `TimeoutError` if none arrives within `timeout` seconds."""
+        deadline_s = None if timeout is None else time.monotonic() + timeout
+        while True:
+            self._arrived = arrived = Event()
+            if self._deliver_one():
+                return
+            if deadline_s is not None and time.monotonic() >= deadline_s:
+                raise TimeoutError
+            block(arrived.wait(None if deadline_s is None else max(deadline_s - time.monotonic(), 0)))
+
+    def register_with_event_loop(self, connection: object, loop: Any) -> None:
+        if self._sockets is None:
+            self._sockets = socket.socketpair()
+            self._sockets[0].setblocking(False)
+        self._hub = loop
+        loop.add_reader(self._sockets[0], self._on_readable, self._sockets[0])
+        self.wake()
+
+    def _on_readable(self, readable: socket.socket) -> None:
+        with suppress(BlockingIOError):
+            readable.recv(64)
+        self._is_readable = False
+        deadline_s = time.monotonic() + DELIVERY_SLICE_S
+        while self._deliver_one():
+            if time.monotonic() > deadline_s:
+                self.wake()
+                break

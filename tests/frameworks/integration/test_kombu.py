@@ -1,0 +1,188 @@
+"""The transport through kombu's API. `tests/systems/test_celery_judges.py` runs kombu's and Celery's own tests."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+import time
+import uuid
+from collections.abc import Iterator
+from datetime import UTC, datetime
+from typing import Any
+
+import pytest
+from kombu import Connection, Exchange, Queue
+from kombu.exceptions import OperationalError
+
+import ottla
+import ottla.celery
+from ottla._common.queues import dead_letter_topic
+from ottla.client import NewTopic
+from ottla.client.sync import Admin, Producer
+from ottla.errors import KafkaError
+from ottla.testing.broker import EmbeddedBroker
+from ottla.testing.cluster import free_ports
+from tests.kit.waiting import wait_until
+
+DAY_S = 86_400
+
+
+@pytest.fixture
+def connection(broker: EmbeddedBroker) -> Iterator[Connection]:
+    with Connection(f"ottla://{broker.bootstrap_servers}") as opened:
+        yield opened
+
+
+@pytest.fixture(scope="module")
+def admin(broker: EmbeddedBroker) -> Iterator[Admin]:
+    with Admin(broker.bootstrap_servers) as opened:
+        yield opened
+
+
+def receive(connection: Connection, queue: Queue, count: int, **options: Any) -> list[Any]:
+    found: list[Any] = []
+    with connection.Consumer([queue], on_message=found.append, **options):
+        while len(found) < count:
+            connection.drain_events(timeout=30)
+    return found
+
+
+def test_celery_knows_the_scheme_without_an_import() -> None:
+    code = "import celery; print(celery.Celery(broker='ottla://h:1').connection().transport.driver_type)"
+    assert subprocess.check_output([sys.executable, "-c", code], text=True) == "ottla\n"
+
+
+def test_closing_hands_back_tasks_without_spending_attempts(broker: EmbeddedBroker, admin: Admin) -> None:
+    admin.queues.create("restarts", max_attempts=2)
+    url, queue = f"ottla://{broker.bootstrap_servers}", Queue("restarts")
+    with Connection(url) as connection:
+        for number in range(6):
+            connection.Producer().publish(number, routing_key="restarts", headers={"task": "t"})
+    for _ in range(3):
+        with Connection(url) as connection:
+            receive(connection, queue, 2, prefetch_count=6)
+    with Connection(url) as connection:
+        assert sorted(message.payload for message in receive(connection, queue, 6)) == list(range(6))
+    assert admin.queues.describe("restarts").dead == 0
+
+
+def test_rejected_and_foreign_records_become_dead_letters(
+    broker: EmbeddedBroker, connection: Connection, admin: Admin
+) -> None:
+    connection.Producer().publish("first", routing_key="rejects", declare=[queue := Queue("rejects")])
+    with Producer(broker.bootstrap_servers) as producer:
+        for headers in [], [("kombu", b"[]")]:
+            producer.send("rejects", b"?", headers=headers)
+    connection.Producer().publish("last", routing_key="rejects")
+    first, last = receive(connection, queue, 2)
+    first.reject()
+    last.ack()
+    wait_until(lambda: admin.queues.describe("rejects").dead == 3)
+    assert admin.topics.describe([dead_letter_topic("rejects")])
+
+
+def test_a_sender_routes_by_bindings_that_others_have_declared(broker: EmbeddedBroker) -> None:
+    queue = Queue("feeds: europe", Exchange("news", "topic"), "feed.#")
+    url = f"ottla://{broker.bootstrap_servers}/shop"
+    with Connection(url, transport_options={"client_id": "sender"}) as sender, Connection(url) as worker:
+
+        def publish(key: str) -> None:
+            sender.Producer().publish(key, exchange="news", routing_key=key, headers={"task": "t"})
+
+        with pytest.raises(
+            ValueError, match=r"no queue is bound to the exchange 'news' with the routing key 'feed\.a'"
+        ):
+            publish("feed.a")
+        queue(worker.default_channel).declare()
+        publish("feed.b")
+        assert [message.payload for message in receive(worker, queue, 1)] == ["feed.b"]
+        queue(worker.default_channel).unbind_from(queue.exchange, "feed.#")
+        with pytest.raises(ValueError, match="no queue is bound"):
+            publish("feed.c")
+
+
+def test_private_queues_create_no_topics_and_lose_nothing_when_full(
+    connection: Connection, admin: Admin, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("ottla.celery._queues.PRIVATE_MESSAGES_MAX", 10)
+    exchange, topics = Exchange("replies", "direct", delivery_mode=1), []
+    for count in 1, 30:
+        key = str(uuid.uuid4())
+        queue = Queue(key, exchange, key, exclusive=True)(connection.default_channel)
+        queue.declare()
+        producer = connection.Producer(exchange=exchange)
+        producer.publish("for another", routing_key="other")
+        for number in range(count):
+            producer.publish(number, routing_key=key)
+        assert [message.payload for message in receive(connection, queue, count, no_ack=True)] == list(range(count))
+        queue.delete()
+        topics.append({topic.name for topic in admin.topics.list_topics()})
+    assert topics[0] == topics[1]
+
+
+def test_a_task_beyond_30_days_waits_in_the_broker() -> None:
+    eta, found = datetime.fromtimestamp(time.time() + 50 * DAY_S, UTC).isoformat(), []
+    with ottla.embedded() as broker, Admin(broker.bootstrap_servers) as admin:
+        with Connection(f"ottla://{broker.bootstrap_servers}") as connection:
+            connection.Producer().publish(1, routing_key="later", headers={"task": "t", "eta": eta})
+            with connection.Consumer([Queue("later")], on_message=found.append):
+                broker.clock.advance(days=30.01)
+                wait_until(lambda: admin.groups.share_offsets("later") == {("later", 0): 1})
+                broker.clock.advance(days=19.9)
+                with pytest.raises(TimeoutError):
+                    connection.drain_events(timeout=0.3)
+                broker.clock.advance(days=0.2)
+                connection.drain_events(timeout=30)
+            assert [message.headers["eta"] for message in found] == [eta]
+
+
+def test_expired_messages_do_not_fill_the_prefetch_limit(connection: Connection) -> None:
+    for expiration in 0, 0, 0, 600:
+        connection.Producer().publish(expiration, routing_key="expiring", expiration=expiration)
+    assert receive(connection, Queue("expiring"), 1, prefetch_count=1)[0].payload == 600
+
+
+def test_purge_deletes_waiting_and_delayed_tasks(connection: Connection) -> None:
+    queue, eta = Queue("purged")(connection.default_channel), datetime.fromtimestamp(time.time() + 600, UTC)
+    for headers in {}, {}, {"task": "t", "eta": eta.isoformat()}:
+        connection.Producer().publish("old", routing_key="purged", headers=headers)
+    wait_until(lambda: queue.queue_declare(passive=True).message_count == 3)
+    assert queue.purge() == 3
+    connection.Producer().publish("new", routing_key="purged")
+    assert receive(connection, queue, 1)[0].payload == "new"
+    assert queue.queue_declare(passive=True).message_count == 0
+
+
+@pytest.mark.parametrize(
+    ("queue", "options", "named"),
+    [
+        (Queue("q", max_priority=9), {}, "max_priority"),
+        (Queue("q", message_ttl=5), {}, "message_ttl"),
+        (Queue("q", queue_arguments={"x-dead-letter-exchange": "d"}), {}, "x-dead-letter-exchange"),
+        (Queue("q", Exchange("h", "headers")), {}, "headers"),
+        (None, {"priority": 3}, "priority=3"),
+        (None, {"mandatory": True}, "mandatory"),
+    ],
+)
+def test_an_unsupported_option_is_named(connection: Connection, queue: Queue, options: Any, named: str) -> None:
+    with pytest.raises(ValueError, match=f"does not support .*{named}"):
+        connection.Producer().publish(1, routing_key="q", declare=[queue] if queue else [], retry=True, **options)
+
+
+def test_an_unsupported_transport_option_is_named(broker: EmbeddedBroker) -> None:
+    with pytest.raises(ValueError, match="'visibility_timeout': remove it"):
+        Connection(f"ottla://{broker.bootstrap_servers}", transport_options={"visibility_timeout": 1}).connect()
+
+
+def test_a_plain_topic_is_not_taken_for_a_queue(connection: Connection, admin: Admin) -> None:
+    admin.topics.create([NewTopic(name="orders", partitions=1)])
+    with pytest.raises(KafkaError, match="--convert"):
+        connection.Producer().publish(1, routing_key="orders", retry=True)
+
+
+def test_any_of_several_servers_will_do(broker: EmbeddedBroker) -> None:
+    dead = f"ottla://127.0.0.1:{free_ports(1)[0]}"
+    with Connection(f"{dead};ottla://{broker.bootstrap_servers}") as connection:
+        connection.Producer().publish(1, routing_key="several")
+    with Connection(dead) as connection, pytest.raises(OperationalError, match=r"127\.0\.0\.1"):
+        connection.ensure_connection(max_retries=0)
