@@ -15,6 +15,7 @@ import functools
 import sys
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator
 from contextlib import contextmanager, nullcontext, suppress
+from contextvars import copy_context
 from types import TracebackType
 from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar
 
@@ -377,7 +378,7 @@ class ShareConsumer(_Client[_share_consumer.ShareConsumer[Any, Any]], Generic[K,
         its group. If it lasts for `max_poll_interval_ms`, the call raises `TimeoutError`.
         """
         checked = blocking_handler(handler, "ShareConsumer")
-        run = functools.partial(self._core._run, checked, concurrency, timeout_ms, in_threads=True)
+        run = functools.partial(self._core._run, checked, concurrency, timeout_ms, copy_context(), handle_sigterm=False)
         _run_until_stopped(run, self._core.request_stop, handle_sigterm=handle_sigterm)
 
     def acquire(

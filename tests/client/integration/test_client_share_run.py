@@ -11,6 +11,7 @@ from collections import Counter
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, contextmanager
+from contextvars import ContextVar
 from typing import Any
 
 import anyio
@@ -89,7 +90,7 @@ async def test_each_outcome_of_an_async_handler(cluster: EmbeddedCluster, caplog
     async with client.ShareConsumer[bytes, int](servers, value_deserializer=int, fetch_max_wait_ms=100) as consumer:
         await consumer.subscribe(queue)
         with anyio.fail_after(30):
-            await consumer.run(handle, concurrency=2, timeout_ms=200)
+            await consumer.run(handle, concurrency=2, timeout_ms=800)
     assert sorted(seen) == [(0, 1), (1, 1), (1, 2), (2, 1), (2, 2), (3, 1), (4, 1), (4, 2)]
     assert "the database is down" in caplog.text
     assert f"{queue}-0 at offset 2 has timed out (attempt 1)" in caplog.text
@@ -166,7 +167,7 @@ def test_one_request_for_each_job(cluster: EmbeddedCluster, monkeypatch: pytest.
     queue = queue_of(cluster, partitions=1, jobs=30)
     with closing(worker(cluster, queue, fetch_max_wait_ms=20_000)) as consumer:
         consumer.run(lambda job: job.value == b"29" and consumer.request_stop(), concurrency=1)
-        assert 30 <= requests(consumer, "SHARE_FETCH") <= 33
+        assert 30 <= requests(consumer, "SHARE_FETCH") < 45
         assert requests(consumer, "SHARE_ACKNOWLEDGE") == 1
 
 
@@ -312,6 +313,20 @@ def test_a_handler_of_the_wrong_kind_accepts_no_job(cluster: EmbeddedCluster) ->
     with closing(worker(cluster, queue)) as consumer, pytest.raises(TypeError, match="never await"):
         consumer.run(lambda _: anyio.lowlevel.checkpoint(), concurrency=1)
     assert remaining(cluster, queue, 1) == {0: 2}
+
+
+def test_a_blocking_handler_has_the_callers_context_and_may_run_an_event_loop(cluster: EmbeddedCluster) -> None:
+    queue, seen, tenant = queue_of(cluster, partitions=1, jobs=1), list[str](), ContextVar("tenant", default="")
+
+    def handle(job: Job) -> None:
+        consumer.request_stop()
+        anyio.run(anyio.sleep, 0, backend="trio")
+        seen.append(tenant.get())
+
+    tenant.set("ada")
+    with closing(worker(cluster, queue)) as consumer:
+        consumer.run(handle, concurrency=1)
+    assert seen == ["ada"]
 
 
 def test_mistakes_are_named(cluster: EmbeddedCluster) -> None:

@@ -7,6 +7,7 @@ import math
 import time
 import uuid
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
+from contextvars import Context
 from typing import Any, Generic, Literal, Self, Unpack
 
 from ottla._common.topic_partition import TopicPartition
@@ -188,16 +189,16 @@ class ShareConsumer(Client, Generic[K, V]):
             RuntimeError: There is no subscription.
             ValueError: An argument is invalid, or `share_acquire_mode` is `"batch_optimized"`.
         """
-        await self._run(handler, concurrency, timeout_ms, in_threads=False, handle_sigterm=handle_sigterm)
+        await self._run(handler, concurrency, timeout_ms, None, handle_sigterm=handle_sigterm)
 
     async def _run(
-        self, handler: Any, concurrency: int, timeout_ms: int | None, *, in_threads: bool, handle_sigterm: bool = False
+        self, handler: Any, concurrency: int, timeout_ms: int | None, context: Context | None, *, handle_sigterm: bool
     ) -> None:
         hold_s = self._hold_s("run", "timeout_ms", timeout_ms)
         if not self._membership.topics:
             raise RuntimeError("the share consumer has no subscription: call subscribe(queue) before run")
         with self._stop.during_run(handle_sigterm=handle_sigterm) as stop:
-            await JobRunner(self, handler, concurrency, hold_s, stop, in_threads=in_threads).run()
+            await JobRunner(self, handler, concurrency, hold_s, stop, context).run()
 
     def request_stop(self) -> None:
         """Make `run` finish its jobs and return. If `run` has not started, it will return at once.

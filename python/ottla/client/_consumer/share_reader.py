@@ -65,6 +65,8 @@ class ShareOptions:
 class _Leader(Turn):
     node_id: int
     session: ShareSession
+    connection: Connection | None = None
+    """The connection for fetches, as `_may_fetch` has last found it."""
     asked: int = 0
     """The number of records that the fetch in flight may acquire."""
     overdue_s: float = 0.0
@@ -141,9 +143,12 @@ class ShareReader:
             while True:
                 with lock:
                     now_s = self._active_s = time.monotonic()
-                    self._withdraw(call)
-                    call = None
+                    waited, call = call, None
+                    if waited is not None:
+                        self._withdraw(waited)
                     if taken := self._take_buffered(limit, now_s):
+                        if waited is None and not self._options.batch_records:
+                            self.send_soon()  # no fetch carries the last record's acknowledgement
                         return taken
                     is_stopped = stop is not None and stop.is_set
                     if is_short:
@@ -180,16 +185,15 @@ class ShareReader:
         if not self.buffer.queue:
             return []
         taken, self._short_poll = self.buffer.take(limit, now_s), None
-        self._wake()
-        if not self._options.batch_records and any(one.session.pending for one in self._leaders.values()):
-            self.send_soon()
+        if self.buffer.queue:
+            self._wake()
         return taken
 
-    def _withdraw(self, call: _Call | None) -> None:
+    def _withdraw(self, call: _Call) -> None:
         if call in self._calls:
             del self._calls[call]
             self._wanted -= call.limit
-        elif call is not None:
+        else:
             self._promised -= call.limit
 
     def _wake(self, *, everyone: bool = False) -> None:
@@ -324,8 +328,11 @@ class ShareReader:
             return
         self._routes.update(self._network.view, self._membership.assignment, self._membership.topics)
         wanted, options = self._routes.by_leader, self._options
-        leaders = [self._leaders.get(node_id) or self._add_leader(node_id) for node_id in wanted]
-        idle = [one for one in leaders if self._may_fetch(one, now_s)]
+        leaders, idle = [], []
+        for node_id in wanted:
+            leaders.append(leader := self._leaders.get(node_id) or self._add_leader(node_id))
+            if self._may_fetch(leader, now_s):
+                idle.append(leader)
         longest_ms = math.ceil(min(options.fetch_max_wait_ms, (call.deadline_s - now_s) * 1000))
         for leader, count, wait_ms in plan_fetches(leaders, idle, calls=calls, records=records, now_s=now_s):
             # Kafka's first response in a session is often empty, unless it may wait.
@@ -347,12 +354,13 @@ class ShareReader:
         if now_s < leader.fetch_after_s:
             self._send_at(leader.fetch_after_s)
             return False
-        return self._connection(leader, ApiKey.SHARE_FETCH) is not None
+        leader.connection = self._connection(leader, ApiKey.SHARE_FETCH)
+        return leader.connection is not None
 
     def _fetch(self, leader: _Leader, wanted: frozenset[Place], count: int, wait_ms: int, now_s: float) -> None:
-        options, session = self._options, leader.session
-        connection = self._network.ready(leader.node_id, ApiKey.SHARE_FETCH)
-        leader.may_overlap = connection is not None and OTTLA_APIS[0] in connection.versions
+        options, session, connection = self._options, leader.session, leader.connection
+        assert connection is not None
+        leader.may_overlap = OTTLA_APIS[0] in connection.versions
         if not leader.may_overlap and len(session.held) > (len(session.pending) if session.epoch else 0):
             wait_ms = min(wait_ms, HOLDING_WAIT_MS)
         request = session.fetch_request(
@@ -396,7 +404,7 @@ class ShareReader:
                 self._submit(leader, connection, ApiKey.SHARE_ACKNOWLEDGE, request, on_response, 0)
 
     def _submit(
-        self, leader: _Leader, connection: Connection | None, api: ApiKey, request: Any, then: Any, wait_ms: int
+        self, leader: _Leader, connection: Connection, api: ApiKey, request: Any, then: Any, wait_ms: int
     ) -> None:
         def on_response(response: Any) -> None:
             if self._leaders.get(leader.node_id) is leader:
@@ -408,8 +416,6 @@ class ShareReader:
                 self.changed.notify()
 
         try:
-            if connection is None:
-                raise ConnectionLost(f"broker {leader.node_id} is not connected")
             limit_ms = wait_ms + self._network.request_timeout_ms
             self._network.submit(connection, leader.node_id, api, request, on_response, timeout_ms=limit_ms)
         except KafkaError as error:
@@ -446,8 +452,12 @@ class ShareReader:
             self._after_failure(leader, error)
             return
         session.lock_duration_s = (response.acquisition_lock_timeout_ms or math.inf) / 1000
-        rows = [((t.topic_id, data.partition_index), data) for t in response.responses for data in t.partitions]
-        rejected = {at: ErrorCode(data.acknowledge_error_code) for at, data in rows if data.acknowledge_error_code}
+        rows, rejected = [], {}
+        for of_topic in response.responses:
+            for data in of_topic.partitions:
+                rows.append((place := (of_topic.topic_id, data.partition_index), data))
+                if data.acknowledge_error_code:
+                    rejected[place] = ErrorCode(data.acknowledge_error_code)
         session.on_fetched(rejected, now_s)
         for place, data in rows:
             topic = self._routes.names.get(place[0], "")

@@ -7,11 +7,11 @@ a thread for a blocking handler. The client thread renews the jobs' locks, whate
 from __future__ import annotations
 
 import asyncio
-import contextvars
 import inspect
 import math
 import time
 from collections.abc import Callable
+from contextvars import Context
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
@@ -47,13 +47,13 @@ class JobRunner(Runner):
         concurrency: int,
         timeout_s: float,
         stop: Event,
-        *,
-        in_threads: bool,
+        context: Context | None,
     ) -> None:
+        """With a `context`, the handler blocks, and each slot is a thread with a copy of that context."""
         super().__init__(concurrency, stop)
         self._consumer, self._reader, self._lock = consumer, consumer._reader, consumer._lock
         self._handler, self._concurrency, self._timeout_s = handler, concurrency, timeout_s
-        self._in_threads = in_threads
+        self._context = context
         self._stopping = Event()
         self._is_over = False
         self._running: set[Acquired] = set()
@@ -85,10 +85,10 @@ class JobRunner(Runner):
 
     async def _serve_slot(self) -> None:
         try:
-            if not self._in_threads:
+            if self._context is None:
                 while (job := await self._next_job()) is not None:
                     await self._handle(job)
-            elif error := await in_daemon_thread(partial(contextvars.copy_context().run, self._serve_in_thread)):
+            elif error := await in_daemon_thread(partial(self._context.copy().run, self._serve_in_thread)):
                 self._fail(error)
         except Exception as error:
             self._fail(error)
@@ -132,7 +132,7 @@ class JobRunner(Runner):
             if consumer._stop.is_requested and not self._stopping.is_set:
                 self._on_stop()
             try:
-                if not self._in_threads:
+                if self._context is None:
                     await anyio.lowlevel.checkpoint_if_cancelled()
                 records = await consumer._take(1, math.inf, self._timeout_s, self._stopping)
             except DecodeError as error:

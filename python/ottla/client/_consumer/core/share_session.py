@@ -185,8 +185,7 @@ class ShareSession:
         """Build a fetch for exactly these partitions. It carries pending acknowledgements, unless it is the first."""
         sent: Sent = {}
         if self.epoch and self.pending:
-            sent, self.pending = _select(self.pending, now_s)
-            self._drop_lost(sent)
+            sent, self.pending = self._select(self.pending, now_s)
         self.in_fetch = sent
         before, self._fetched = self._fetched if self.epoch else frozenset(), wanted
         named: Collection[Place] = sent
@@ -218,10 +217,9 @@ class ShareSession:
         """
         self.is_renewing = bool(self.renewals)
         if self.is_renewing:
-            sent, self.renewals = _select([one for one in set(self.renewals) if one.outcome is None], now_s)
+            sent, self.renewals = self._select([one for one in set(self.renewals) if one.outcome is None], now_s)
         else:
-            sent, self.pending = _select(self.pending, now_s)
-        self._drop_lost(sent)
+            sent, self.pending = self._select(self.pending, now_s)
         self.in_acknowledge, epoch = sent, self._next_epoch()
         if may_close and not self.is_renewing and not self.pending:
             epoch, self.epoch = LAST_EPOCH, 0
@@ -238,9 +236,24 @@ class ShareSession:
         epoch, self.epoch = self.epoch, self.epoch % EPOCH_MAX + 1
         return epoch
 
-    def _drop_lost(self, sent: Sent) -> None:
-        for place in [place for place, records in sent.items() if records[0].is_ended]:
-            self._fail(sent.pop(place), ErrorCode.INVALID_RECORD_STATE)
+    def _select(self, queue: list[Acquired], now_s: float) -> tuple[Sent, list[Acquired]]:
+        """Split records into those for the next request, and the rest. Those of a partition must share their fate."""
+        if len(queue) == 1 and not queue[0].is_ended:
+            return {queue[0].place: queue}, []
+
+        def fate(one: Acquired) -> object:
+            return "expired" if one.lock_ends_s <= now_s else one if one.is_suspect else None
+
+        self._fail([one for one in queue if one.is_ended], ErrorCode.INVALID_RECORD_STATE)
+        sent: Sent = {}
+        rest: list[Acquired] = []
+        for one in sorted(queue, key=lambda one: (not one.is_suspect, one.offset)):
+            if not one.is_ended:
+                chosen = sent.setdefault(one.place, [])
+                (chosen if not chosen or fate(chosen[0]) == fate(one) else rest).append(one)
+        for chosen in sent.values():
+            chosen.sort(key=lambda one: one.offset)
+        return sent, rest
 
     # Responses
 
@@ -306,24 +319,6 @@ class ShareSession:
             self._on_failed(acknowledged, code)
 
 
-def _select(queue: list[Acquired], now_s: float) -> tuple[Sent, list[Acquired]]:
-    """Split records into those for the next request, and the rest. Those of a partition must share their fate."""
-    if len(queue) == 1:
-        return {queue[0].place: queue}, []
-
-    def fate(one: Acquired) -> object:
-        return "lost" if one.is_ended else "expired" if one.lock_ends_s <= now_s else one if one.is_suspect else None
-
-    sent: Sent = {}
-    rest: list[Acquired] = []
-    for one in sorted(queue, key=lambda one: (not one.is_suspect, one.offset)):
-        chosen = sent.setdefault(one.place, [])
-        (chosen if not chosen or fate(chosen[0]) == fate(one) else rest).append(one)
-    for chosen in sent.values():
-        chosen.sort(key=lambda one: one.offset)
-    return sent, rest
-
-
 def _by_topic(places: Iterable[Place]) -> dict[uuid.UUID, list[int]]:
     found: dict[uuid.UUID, list[int]] = {}
     for topic_id, index in places:
@@ -332,24 +327,17 @@ def _by_topic(places: Iterable[Place]) -> dict[uuid.UUID, list[int]]:
 
 
 def _topics(topic: Any, partition: Any, batch: Any, places: Iterable[Place], sent: Sent) -> tuple[Any, ...]:
-    """Build the `topics` of a request from its three message classes."""
+    """Build the `topics` of a request from its three message classes. A record without an outcome is renewed."""
     topics = []
     for key, indexes in _by_topic(places).items():
-        rows = [
-            partition(partition_index=index, acknowledgement_batches=_batches(batch, sent.get((key, index), ())))
-            for index in indexes
-        ]
+        rows = []
+        for index in indexes:
+            batches, records, first = [], sent.get((key, index), ()), 0
+            for end, one in enumerate(records, 1):  # consecutive offsets with the same outcome form one range
+                if end == len(records) or (records[end].offset, records[end].outcome) != (one.offset + 1, one.outcome):
+                    kinds = (int(Acknowledgement.RENEW if one.outcome is None else one.outcome),)
+                    start, first = records[first].offset, end
+                    batches.append(batch(first_offset=start, last_offset=one.offset, acknowledge_types=kinds))
+            rows.append(partition(partition_index=index, acknowledgement_batches=tuple(batches)))
         topics.append(topic(topic_id=key, partitions=tuple(rows)))
     return tuple(topics)
-
-
-def _batches(batch: Any, records: Iterable[Acquired]) -> tuple[Any, ...]:
-    """Merge consecutive offsets with the same outcome into ranges. A record without an outcome is renewed."""
-    runs: list[list[int]] = []
-    for one in records:
-        kind = Acknowledgement.RENEW if one.outcome is None else one.outcome
-        if runs and runs[-1][1] == one.offset - 1 and runs[-1][2] is kind:
-            runs[-1][1] = one.offset
-        else:
-            runs.append([one.offset, one.offset, kind])
-    return tuple([batch(first_offset=a, last_offset=b, acknowledge_types=(int(kind),)) for a, b, kind in runs])

@@ -43,7 +43,7 @@ def plan_fetches(
         now_s: The time on the monotonic clock.
     """
     if len(leaders) <= 1:
-        return [(one, records, None) for one in idle]
+        return [(idle[0], records, None)] if idle else []
     calls = min(calls, records)
     rich = [one for one in idle if one.has_records]
     if rich and calls < len(idle):
