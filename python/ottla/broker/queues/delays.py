@@ -89,12 +89,13 @@ class Delays:
 
         def is_replicated(level: Level) -> bool:
             with suppress(KafkaError):
-                return max(level.native.low_watermark(), 0) >= level.native.offsets().log_start_offset
+                return level.native.low_watermark() >= level.native.offsets().log_start_offset
             return True
 
         with trio.move_on_after(DRAIN_TIMEOUT_S):
             await self.pause()
-            while not all(is_replicated(level) for level in self if level.is_leader):  # noqa: ASYNC110
+            recent = [one for one in self if one.is_leader and one.advanced_ms > now_ms() - DRAIN_TIMEOUT_S * 1000]
+            while not all(map(is_replicated, recent)):  # noqa: ASYNC110
                 await trio.sleep(0.01)
 
     # `SharedWork`, for tests that advance the clock

@@ -38,6 +38,7 @@ JOBS_MAX: Final = 4000
 """Jobs per step. With `READ_BYTES`, this bounds the memory of a level while it forwards."""
 TICK_MS: Final = 20
 """Minimum wait for the next job, so that jobs which become ready at nearly the same time move together."""
+HELD_CHECK_S: Final = 0.2
 RETRY_MIN_S: Final = 0.05
 RETRY_MAX_S: Final = 0.5
 OWN_CLOCK_TOLERANCE_MS: Final = 5
@@ -88,6 +89,8 @@ class Level:
         """When the task continues, in monotonic time: 0 while it works, and never while it retries or is absent."""
         self.is_writing = False
         """Whether copies are in flight. The log start offset advances before any other task sees this change."""
+        self.advanced_ms: float = -math.inf
+        """When the log start offset last advanced, in monotonic time."""
         self._count, self._counting = JobCount(), trio.Lock()
         self._steps, self._logged = 0, ""
         native.watch()
@@ -169,6 +172,11 @@ class Level:
 
     async def _step(self) -> None:
         """Forward the first jobs that are ready, or wait until one is."""
+        if self.native.is_held:  # it waits for the bucket, and may turn out to be empty
+            self.next_step_ms = math.inf
+            await trio.sleep(HELD_CHECK_S)
+            self.next_step_ms = 0
+            return
         offsets = self.native.offsets()
         self._observe(is_whole_log=True)
         start = offsets.log_start_offset
@@ -188,7 +196,7 @@ class Level:
     def _advance(self, offset: int) -> None:
         self.native.delete_records(offset)
         self._context.on_advanced(self.native)
-        self._logged = ""
+        self._logged, self.advanced_ms = "", now_ms()
 
     def _read(self, start: int, stable_offset: int, times: AppendTimes, now: int) -> tuple[Ready, int, str]:
         """Return the ready jobs, the offset after them, and the codec for their copies. Blocking."""

@@ -66,10 +66,11 @@ class Destination(NamedTuple):
 def take_ready(records: Iterable[Record], level: int, times: AppendTimes, now_ms: int) -> Ready:
     """Return the first records of a level that have stayed for its time, or are due."""
     jobs: list[Job] = []
-    stay_ms = hold_ms(level)
+    stay_ms, split_from = hold_ms(level), None
     for record in records:
         appended_ms = times.appended_ms(record.offset, record.timestamp_ms)
-        delay_ms, partition, timestamp_ms, headers = _split(record.headers)
+        if (given := record.headers) != split_from:  # neighbours often have the same headers
+            split_from, (delay_ms, partition, timestamp_ms, headers) = given, _split(given)
         ready_ms = appended_ms + min(stay_ms, delay_ms + MARGIN_MS)
         if ready_ms > now_ms:
             return Ready(jobs, record.offset, ready_ms)
