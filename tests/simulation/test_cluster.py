@@ -122,7 +122,15 @@ def test_a_bug_where_two_histories_meet_is_caught(bug: str, first_seed: int, sym
 
 @pytest.mark.seeds
 @pytest.mark.parametrize(
-    ("bug", "symptom"), [("backoff_lost_with_the_leader", "is early"), ("unmerged_completions", "ranges for")]
+    ("bug", "symptom"),
+    [
+        ("backoff_lost_with_the_leader", "is early"),
+        ("unmerged_completions", "ranges for"),
+        ("early_release", "ms early"),
+        ("advance_before_commit", "no other committed copy"),
+        ("retention_past_the_start_offset", "deleted the unfinished jobs"),
+        ("unlimited_grants", "never rejects"),
+    ],
 )
 def test_a_bug_in_a_queue_is_caught(bug: str, symptom: str) -> None:
     assert symptom in simulate(0, "--count", "40", "--queues", "--bug", bug, "--until-failure").stdout

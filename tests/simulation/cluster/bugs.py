@@ -9,6 +9,7 @@ from typing import Any
 import trio
 from msgspec.structs import replace
 
+from ottla._common.queues import DELAY_STEP_MS
 from ottla._native import DataPlane, ReplicatedPlane
 from ottla._objects.store import ConditionFailed
 from ottla.broker.clock import now_ms, wall_ms
@@ -17,6 +18,9 @@ from ottla.broker.controller.core.tiering_control import TieringControl
 from ottla.broker.coordinator.delegation import Delegation
 from ottla.broker.groups.heartbeat_cache import HeartbeatCache
 from ottla.broker.groups.runtime import GroupCoordinator
+from ottla.broker.queues.core import levels, usage
+from ottla.broker.queues.level import Level
+from ottla.broker.queues.sizes import QueueSizes
 from ottla.broker.remote import tails
 from ottla.broker.remote.bucket import Bucket
 from ottla.broker.remote.core import takeover
@@ -254,3 +258,31 @@ def backoff_lost_with_the_leader(_: World) -> None:
 def unmerged_completions(_: World) -> None:
     """Completed jobs keep their history, so their ranges do not merge."""
     share_partition.completed = lambda first, last: Run(first, last, RecordState.ARCHIVED, first % 1000)  # type: ignore
+
+
+def early_release(_: World) -> None:
+    """A delayed job enters its queue when less than a step of its delay is left."""
+    levels.is_due = lambda job, now_ms: job.due_ms - DELAY_STEP_MS <= now_ms
+
+
+def advance_before_commit(_: World) -> None:
+    """A level deletes its jobs as soon as it has begun to write their copies."""
+
+    async def forward(forward: Any, level: Level, *arguments: Any) -> None:
+        level._context.services.start_soon(forward, level, *arguments)
+
+    _replace(Level, "_forward", forward)
+
+
+def retention_past_the_start_offset(_: World) -> None:
+    """Retention treats a queue like any other topic."""
+
+    async def release(_: QueueSizes, __: Any, native: Any) -> None:
+        native.set_unfinished_offset(1 << 40)
+
+    QueueSizes._release_finished = release
+
+
+def unlimited_grants(_: World) -> None:
+    """A queue is measured only once."""
+    usage.grant = lambda **_: 1 << 40

@@ -117,7 +117,9 @@ class Client:
                     if self.transactional_id and code in ENDS_A_TRANSACTION:
                         raise TransactionEnded
                     gaps += (is_gap := code is ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER)
-                    may_retry = code.retriable or (is_gap and gaps <= self.gaps_max)
+                    is_full = code is ErrorCode.POLICY_VIOLATION and "is full" in (answer.error_message or "")
+                    self.world.rejections += is_full
+                    may_retry = code.retriable or is_full or (is_gap and gaps <= self.gaps_max)
                     assert may_retry, f"{self.name} cannot retry {code.name} of {api.name}: {answer}"
             except KafkaError:
                 if peer is not None and peer.connection is not None:

@@ -4,6 +4,8 @@
 - A job is not delivered again after its acceptance was acknowledged, and not before its backoff has passed.
 - N unfinished jobs need at most 2N + 1 ranges, on the leader and in the share coordinator, and N is bounded.
 - One job is held until all others are finished, which are more than `share.partition.max.record.locks`.
+
+`queue_limits.py` adds delayed jobs, retention and the size limit.
 """
 
 from __future__ import annotations
@@ -31,6 +33,7 @@ from ottla.broker.share.core.records import RecordState
 from ottla.errors import ErrorCode
 from tests.simulation.cluster.checks import before
 from tests.simulation.cluster.clients import GROUP, Client, TransactionEnded
+from tests.simulation.cluster.queue_limits import QueueLimits
 from tests.simulation.cluster.troubles import elect_preferred_leaders, reassign
 from tests.simulation.cluster.world import World
 
@@ -85,6 +88,7 @@ class QueueWorld(World):
         self._numbers = iter(range(1, 1 << 30))
         for node in self.nodes:
             node.settings["share.coordinator.snapshot.update.records.per.snapshot"] = "20"
+        self.limits = QueueLimits(self, QUEUE, HEADERS)
         before(SharePartition, "next_write", self._check_leader)
         before(ShareCoordinatorMachine, "write", self._check_coordinator)
 
@@ -92,10 +96,13 @@ class QueueWorld(World):
         self._start_nodes()
         await Client(self, "admin").run(self._create_queue)
         async with trio.open_nursery() as workers:
-            for number in range(WORKERS * self.partitions):
-                workers.start_soon(Client(self, f"worker{number}").run, work, number % self.partitions)
             async with trio.open_nursery() as producers:
                 producers.start_soon(Client(self, "producer").run, produce)
+                self._deadline("the queue never rejects", lambda: bool(self.rejections) or not self.limits.is_limited)
+                await Client(self, "admin").run(self.limits.wait_full)
+                for number in range(WORKERS * self.partitions):
+                    workers.start_soon(Client(self, f"worker{number}").run, work, number % self.partitions)
+                producers.start_soon(Client(self, "scheduler").run, self.limits.produce)
                 if self.random.random() < 0.3:
                     producers.start_soon(Client(self, "committer").run, produce_in_transactions)
                 await trio.sleep(self.random.uniform(0.3, 1.5))
@@ -110,7 +117,9 @@ class QueueWorld(World):
         group = configs.AlterConfigsResource(resource_type=ResourceType.GROUP, resource_name=QUEUE, configs=settings)
         request = configs.IncrementalAlterConfigsRequest(resources=(group,))
         await client.ask(None, ApiKey.INCREMENTAL_ALTER_CONFIGS, 1, request, lambda all: all.responses[0])
-        await client.create(QUEUE, configs=queue_configs(QUEUE) | {"segment.ms": "3000"}, partitions=self.partitions)
+        of_topic = queue_configs(QUEUE) | {"segment.ms": "3000"} | self.limits.configs
+        await client.create(QUEUE, configs=of_topic, partitions=self.partitions)
+        await self.limits.create_delay_topic(client)
         self.cluster_id = (await client.ask(None, ApiKey.METADATA, 9, MetadataRequest(topics=()))).cluster_id
 
     def new_jobs(self, count_max: int) -> list[str]:
@@ -161,6 +170,7 @@ class QueueWorld(World):
             assert waited_ms >= backoff_ms, f"attempt {count} of {job} is early: after {waited_ms:.0f} ms"
 
     async def _judge(self, client: Client) -> None:
+        await self.limits.wait_empty(client)
         await self.wait_whole(client, is_idle=True)
         offset = 0
         while offset < len(self.checks.committed[DEAD_LETTERS, 0]):

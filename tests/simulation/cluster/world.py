@@ -98,6 +98,8 @@ class World(logging.Handler):
         self.cluster_id: str | None = None
         self.digest = hashlib.sha256()
         self.history = History()
+        self.rejections = 0
+        """The Produce requests that a full job queue has rejected."""
         self.is_writing, self.is_written, self.is_copied = True, False, False
         self.loop = Loop(self.random, self.fail)
         self.network = Network(self.loop, self._on_delivered)
