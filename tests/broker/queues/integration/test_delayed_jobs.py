@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import re
 import time
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Any
+from typing import Any, Final
+from urllib.request import urlopen
 
 import pytest
 
@@ -13,6 +15,7 @@ import ottla
 from ottla import client
 from ottla._common.queues import DELAY_HEADER, DELAY_MS_MAX, DELAY_PARTITIONS, delay_topic_configs
 from ottla._native import murmur2
+from ottla.broker.queues.level import JOBS_MAX
 from ottla.client import NewTopic, TopicPartition
 from ottla.client.sync import Producer
 from ottla.errors import ErrorCode, KafkaError
@@ -20,10 +23,12 @@ from ottla.testing.embedded_broker import EmbeddedBroker
 from tests.kit.queues import HOUR_MS, alter, values
 from tests.kit.waiting import wait_until
 
+CODECS: Final = "none", "zstd"
+
 
 @pytest.fixture(scope="module")
 def broker() -> Iterator[EmbeddedBroker]:
-    with ottla.embedded() as node:
+    with ottla.embedded(settings={"ottla.http.listeners": "http://127.0.0.1:0"}) as node:
         yield node
 
 
@@ -140,6 +145,12 @@ def test_a_rejected_job_waits_and_blocks_no_other(broker: EmbeddedBroker, produc
     broker.clock.advance(hours=2)
     assert values(broker, "strict") == [b"before", b"after"]
     wait_until(lambda: broker.admin.queues.describe("strict").delayed == 1)
+    assert broker.ready.http is not None
+    with urlopen(f"http://127.0.0.1:{broker.ready.http.port}/metrics") as page:
+        samples = re.findall(r'ottla_queue_(\w+)\{queue="strict"\} (\S+)', page.read().decode())
+    metrics = {name: float(value) for name, value in samples}
+    assert (metrics["delayed_jobs"], metrics["released_jobs_total"], metrics["full_total"]) == (1, 2, 0)
+    assert (metrics["rejected_jobs_total"] >= 1, metrics["bytes"] > len(large)) == (True, True)
     alter(broker, "strict", {"max.message.bytes": None})
     broker.clock.advance(seconds=10)
     broker.assert_records("strict", [b"before", b"after", large])
@@ -197,6 +208,23 @@ def test_a_restart_keeps_the_delay(tmp_path: Path) -> None:
         assert values(broker, "kept") == [b"first"]
         broker.clock.advance(minutes=3)
         assert values(broker, "kept") == [b"first", b"second"]
+
+
+def test_many_jobs_move_in_several_steps_across_a_restart() -> None:
+    jobs = [b"%d" % number * 10 for number in range(JOBS_MAX * 2 + 1)]
+    with ottla.embedded() as broker:
+        broker.admin.queues.create("many")
+        for codec in CODECS:
+            with Producer[Any, Any](broker.bootstrap_servers, compression_type=codec, linger_ms=5000) as producer:
+                for job in jobs:
+                    producer.send("many", job, delay_ms=HOUR_MS)
+        broker.clock.advance(minutes=40)
+        broker.stop()
+        broker.start()
+        wait_until(lambda: broker.admin.queues.describe("many").delayed == 2 * len(jobs))
+        broker.clock.advance(minutes=21)
+        wait_until(lambda: broker.admin.queues.describe("many").delayed == 0)
+        assert values(broker, "many") == jobs * 2
 
 
 def test_a_jump_of_the_wall_clock_releases_nothing(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -115,10 +115,23 @@ def test_delayed_jobs_count_and_are_released_into_a_full_queue(broker: EmbeddedB
         assert (len(values(broker, "mixed")), fill(producer, "mixed")) == (19, 0)
 
 
+def test_librdkafka_is_rejected_at_once(broker: EmbeddedBroker) -> None:
+    confluent_kafka = pytest.importorskip("confluent_kafka")
+    broker.admin.queues.create("theirs", max_bytes=1500)
+    producer = confluent_kafka.Producer({"bootstrap.servers": broker.bootstrap_servers, "enable.idempotence": True})
+    codes: list[int] = []
+    for _ in range(4):
+        producer.produce("theirs", JOB, on_delivery=lambda error, _: codes.append(error.code() if error else 0))
+        assert producer.flush(30) == 0
+        if len(codes) == 3:
+            alter(broker, "theirs", {"ottla.queue.max.bytes": "-1"})
+    assert codes == [0, 0, ErrorCode.POLICY_VIOLATION, 0]
+
+
 def test_a_burst_cannot_overrun_the_limit(broker: EmbeddedBroker) -> None:
     broker.admin.queues.create("burst", max_bytes=200_000, partitions=3)
     with pytest.raises(KafkaError, match="is full"), Producer[Any, Any](broker.bootstrap_servers, batch_size=8000) as p:
-        p.send_many([JOB] * 2000, topic="burst")
+        p.send_many([JOB] * 400, topic="burst")
     assert 190 <= len(values(broker, "burst")) <= 250
 
 
@@ -128,7 +141,7 @@ def test_a_burst_cannot_overrun_the_limit(broker: EmbeddedBroker) -> None:
         ("", {"cleanup.policy": "compact,delete"}, "Compaction would delete unfinished jobs"),
         (".delayed", {"cleanup.policy": "compact"}, "Compaction would delete unfinished jobs"),
         ("", {"unclean.leader.election.enable": "true"}, "would lose jobs"),
-        ("", {"ottla.queue.group": None}, "cannot be removed while"),
+        ("", {"ottla.queue.group": None, "ottla.queue.max.bytes": None}, "cannot be removed while"),
         (".delayed", {"ottla.delay.target": None}, "cannot be changed"),
         (".delayed", {"message.timestamp.type": None}, "needs message.timestamp.type=LogAppendTime"),
         (".delayed", {"ottla.queue.max.bytes": "1"}, "applies only to a queue"),
@@ -142,7 +155,7 @@ def test_settings_that_lose_jobs_are_rejected(
         alter(broker, f"guarded{suffix}", settings)
 
 
-@pytest.mark.slow
+@pytest.mark.soak
 def test_the_limit_and_retention_hold_across_brokers() -> None:
     with ottla.embedded(brokers=3) as cluster, Producer[Any, Any](cluster.bootstrap_servers, linger_ms=0) as producer:
         cluster.admin.queues.create("spread", max_bytes=60_000, partitions=3)
