@@ -30,6 +30,7 @@ nav:
           - Job queues: queues.md
           - Celery: celery.md
           - Django Tasks: django.md
+          - Queue settings: queue-settings.md
           - Testing: testing.md
           - Schemas: schemas.md
           - Schema registry: registry.md
