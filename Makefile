@@ -85,6 +85,7 @@ test-simulation: $(NATIVE) $(TEST_DEPS)
 	nice -n 19 $(BIN)/python -m tests.simulation.cluster 0 --count $(SEEDS)
 	nice -n 19 $(BIN)/python -m tests.simulation.cluster 0 --count $$(( ($(SEEDS) + 4) / 5 )) --operators
 	nice -n 19 $(BIN)/python -m tests.simulation.cluster 0 --count $$(( ($(SEEDS) + 9) / 10 )) --queues
+	nice -n 19 $(BIN)/python -m tests.simulation.cluster 0 --count $$(( ($(SEEDS) + 9) / 10 )) --mirroring
 
 simulation: $(NATIVE) $(TEST_DEPS)
 	@$(MAKE) --no-print-directory test-simulation SEEDS=$(SIMULATION_SEEDS)

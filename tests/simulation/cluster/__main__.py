@@ -36,6 +36,7 @@ def main() -> NoReturn:
     parser.add_argument("--storage", choices=("tiered", "diskless"), help="of all topics, in a faulty object store")
     parser.add_argument("--operators", action="store_true", help="restore clusters, and turn tiering on and off")
     parser.add_argument("--queues", action="store_true", help="run a job queue instead of the other loads")
+    parser.add_argument("--mirroring", action="store_true", help="run `ottla migrate` between two clusters")
     parser.add_argument("--until-failure", action="store_true")
     options = parser.parse_args()
     if not hasattr(ctypes.CDLL(None), "sim_random"):
@@ -50,6 +51,7 @@ def main() -> NoReturn:
             failures += 1
             more = f" --bug {options.bug}" * bool(options.bug) + " --harsh" * options.harsh
             more += " --operators" * options.operators + " --queues" * options.queues
+            more += " --mirroring" * options.mirroring
             more += f" --condition {options.condition}" * bool(options.condition)
             more += f" --storage {options.storage}" * bool(options.storage)
             print(
@@ -87,6 +89,8 @@ def _live(seed: int, options: argparse.Namespace) -> NoReturn:
     import trio
 
     from tests.simulation.cluster import bugs
+    from tests.simulation.cluster.mirroring import bugs as mirroring_bugs
+    from tests.simulation.cluster.mirroring.world import MirrorWorld
     from tests.simulation.cluster.operators.world import OperatedWorld
     from tests.simulation.cluster.queues import QueueWorld
     from tests.simulation.cluster.world import World
@@ -104,7 +108,9 @@ def _live(seed: int, options: argparse.Namespace) -> NoReturn:
     bug, storage, is_verbose = options.bug, options.storage, options.count is None
     condition = options.condition or ("" if bug or storage or options.queues else None)
     world: Any
-    if options.operators:
+    if options.mirroring:
+        world = MirrorWorld(seed, Path(f"data{seed}"), is_verbose=is_verbose, end=end)
+    elif options.operators:
         world = OperatedWorld(seed, Path(f"data{seed}"), is_verbose=is_verbose, end=end)
     else:
         world = (QueueWorld if options.queues else World)(
@@ -118,7 +124,7 @@ def _live(seed: int, options: argparse.Namespace) -> NoReturn:
         )
     if bug:
         world.commits_offsets = False  # unless the bug concerns them: their checks would hide the bug's own symptom
-        getattr(bugs, bug)(world)
+        getattr(mirroring_bugs if options.mirroring else bugs, bug)(world)
     trio.run(world.live, clock=world.loop, instruments=[world.loop])
 
 

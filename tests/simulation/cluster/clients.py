@@ -148,6 +148,10 @@ class Client:
         self._targets.clear()
         self._leader_epochs.clear()
 
+    def continue_as(self, other: Client) -> None:
+        """Take over a producer's id and sequences, as if it had been pointed at this cluster."""
+        self._producer_id, self._epoch, self._sequences = other._producer_id, other._epoch, dict(other._sequences)
+
     @property
     def producer_id(self) -> int:
         return self._producer_id
