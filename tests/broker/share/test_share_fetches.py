@@ -397,6 +397,39 @@ def test_single_records_of_a_backlog_share_one_read() -> None:
     run(test)
 
 
+@pytest.mark.parametrize("ends_by", ["timer", "response", "release"])
+def test_acknowledgements_of_fetches_that_queue_behind_others_share_a_write(
+    ends_by: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    if ends_by != "timer":
+        monkeypatch.setattr(fetches, "LINGER_MS", 3_600_000)
+
+    async def test(world: World) -> None:
+        world.native.high_watermark = 8
+        member, idle = members(world, 2)
+        assert (await member.fetch())[AT].acquired
+
+        def acknowledge(offset: int, kind: AcknowledgeType) -> fetches.Acknowledging:
+            said = {AT: [Acknowledgement(offset, offset, (int(kind),))]}
+            return member.fetches.acknowledge(MEMBER, said, may_renew=False, is_fetching=True)
+
+        with trio.fail_after(10):
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(idle.fetch)
+                await trio.testing.wait_all_tasks_blocked()
+                first, _ = (acknowledge(offset, AcknowledgeType.ACCEPT) for offset in (5, 6))
+                if ends_by == "response":
+                    assert await result_of(first.result()) == {AT: None}
+                elif ends_by == "release":
+                    acknowledge(7, AcknowledgeType.RELEASE)
+                while not world.writes:  # noqa: ASYNC110
+                    await trio.sleep(0.005)
+                nursery.cancel_scope.cancel()
+        assert [write.start_offset for write in world.writes] == [7]
+
+    run(test)
+
+
 def test_closing_a_session_ends_its_waiting_fetch() -> None:
     async def test(world: World) -> None:
         member = Member(world)

@@ -92,7 +92,8 @@ class ShareFetchApi:
             acknowledges=bool(acknowledged),
             partitions_max=UNKNOWN_PARTITIONS_MAX + self.share_partitions.partition_count,
         )
-        return session, self.share_fetches.acknowledge(key, acknowledged, may_renew=request.is_renew_ack)
+        may_renew, is_fetching = request.is_renew_ack, context.is_immediate
+        return session, self.share_fetches.acknowledge(key, acknowledged, may_renew=may_renew, is_fetching=is_fetching)
 
     def _fetch_response(
         self, key: SessionKey, found: dict[TopicPartition, Fetched], errors: Errors

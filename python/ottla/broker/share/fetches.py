@@ -32,6 +32,8 @@ from ottla.errors import ErrorCode, KafkaError, code_of
 
 INLINE_READS_MAX: Final = 64
 """After this many reads on the event loop, a fetch reads in a thread, which lets other work run."""
+LINGER_MS: Final = 25
+"""How long the acknowledgements of a waiting fetch may wait for others to share a write. Its response ends that."""
 EXPIRY_MS: Final = 5
 """Minimum time between checks for fetches that have waited long enough, because each check scans them all."""
 
@@ -70,26 +72,30 @@ class Fetched(Struct):
 class Acknowledging:
     """Applied acknowledgements, and the state writes that they wait for."""
 
-    __slots__ = ("_reply", "_waiting", "errors")
+    __slots__ = ("_partitions", "_reply", "_waiting", "errors")
 
-    def __init__(self) -> None:
+    def __init__(self, partitions: SharePartitions) -> None:
+        self._partitions = partitions
         self.errors: dict[TopicPartition, KafkaError | None] = {}
-        self._waiting = 0
+        self._waiting: dict[LedSharePartition, None] = {}
         self._reply: PendingReply | None = None
 
     def await_write(self, led: LedSharePartition, number: int) -> None:
-        self._waiting += 1
-        led.awaited.setdefault(number, []).append(partial(self._on_written, led.at))
+        self._waiting[led] = None
+        led.awaited.setdefault(number, []).append(partial(self._on_written, led))
+        self._partitions.write(led)
 
-    def _on_written(self, at: TopicPartition, error: ErrorCode) -> None:
+    def _on_written(self, led: LedSharePartition, error: ErrorCode) -> None:
         if error is not ErrorCode.NONE:
-            self.errors[at] = KafkaError(error)
-        self._waiting -= 1
+            self.errors[led.at] = KafkaError(error)
+        del self._waiting[led]
         if not self._waiting and self._reply is not None:
             self._reply.complete(lambda: self.errors)
 
     def result(self) -> dict[TopicPartition, KafkaError | None] | PendingReply:
         """Return the error of each partition, which is pending until all writes have succeeded or failed."""
+        for led in list(self._waiting):
+            self._partitions.flush(led)
         if not self._waiting:
             return self.errors
         self._reply = PendingReply(partial(setattr, self, "_reply", None))
@@ -146,6 +152,7 @@ class ShareFetches:
         partitions.on_woken = self._offer
         self._waiting: dict[str, dict[_Fetch, None]] = {}
         """The waiting fetches of each group, oldest first."""
+        self._lingering: dict[LedSharePartition, None] = {}
         self._timer: trio.CancelScope | None = None
         """The sleep of the task that ends their waits, which runs only while there are some."""
         self._timer_ms = math.inf
@@ -168,14 +175,13 @@ class ShareFetches:
             self._on_ended(key)
 
     def _on_ended(self, key: SessionKey) -> Acknowledging:
-        released = Acknowledging()
+        released = Acknowledging(self._partitions)
         with self._partitions.request_batch:
             for fetch in [fetch for fetch in self._waiting.get(key.group_id, ()) if fetch.key == key]:
                 self._resume(fetch)
             for led in self._partitions.of_group(key.group_id):
                 if (number := led.machine.release(key.member_id)) is not None:
                     released.await_write(led, number)
-                    self._partitions.write(led)
             self._retire(key.group_id)
         return released
 
@@ -185,14 +191,21 @@ class ShareFetches:
 
     # Acknowledgements
 
-    def acknowledge(self, key: SessionKey, acknowledgements: Acknowledgements, *, may_renew: bool) -> Acknowledging:
-        """Apply acknowledgements, and start persisting them."""
+    def acknowledge(
+        self, key: SessionKey, acknowledgements: Acknowledgements, *, may_renew: bool, is_fetching: bool = False
+    ) -> Acknowledging:
+        """Apply acknowledgements, and start persisting them.
+
+        Args:
+            is_fetching: Whether their response waits for records. If other fetches do, it has to queue behind those,
+                so the write lingers.
+        """
         self._counters.acknowledgements += bool(acknowledgements)
-        found = Acknowledging()
+        found, may_linger = Acknowledging(self._partitions), is_fetching and key.group_id in self._waiting
         for at, batches in acknowledgements.items():
             try:
                 found.errors[at] = None
-                self._acknowledge(key, at, batches, found, may_renew=may_renew)
+                self._acknowledge(key, at, batches, found, may_renew=may_renew, may_linger=may_linger)
             except KafkaError as error:
                 found.errors[at] = error
         return found
@@ -205,6 +218,7 @@ class ShareFetches:
         found: Acknowledging,
         *,
         may_renew: bool,
+        may_linger: bool,
     ) -> None:
         check_acknowledgements(batches, may_renew=may_renew)
         share_key = ShareKey(key.group_id, _known(at[0]), at[1])
@@ -214,14 +228,16 @@ class ShareFetches:
             message = "The group has not fetched the partition from this broker."
             raise KafkaError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, message)
         led.machine.settings = self.settings_of(key.group_id).partitions
-        start = led.machine.start_offset
-        number = led.machine.acknowledge(key.member_id, batches, now_ms())
+        start, now = led.machine.start_offset, now_ms()
+        number = led.machine.acknowledge(key.member_id, batches, now, may_linger=may_linger)
         for batch in batches:
             for kind, count in batch.counts(start):
                 self._counters.acknowledged_records[kind] += count
         if number is not None:
             found.await_write(led, number)
-            self._partitions.write(led)
+        if may_linger:
+            self._lingering[led] = None
+            self._arm(now + LINGER_MS)
         if may_renew:
             self._partitions.arm_lock_timer(led)
 
@@ -473,12 +489,14 @@ class ShareFetches:
             self._timer.deadline = trio_time(deadline_ms)
 
     async def _expire(self) -> None:
-        """Resume the fetches whose time is up, until none is waiting."""
+        """Start the lingering writes, and resume the fetches whose time is up, until none is waiting."""
         while self._timer is not None:
             with self._timer:
                 await trio.sleep_forever()
             self._timer, now = trio.CancelScope(), now_ms()
             with self._partitions.request_batch:
+                while self._lingering:
+                    self._partitions.flush(self._lingering.popitem()[0])
                 for fetch in [f for waiting in self._waiting.values() for f in waiting if f.deadline_ms <= now]:
                     self._resume(fetch)
             self._timer_ms = math.inf

@@ -144,7 +144,8 @@ class LedSharePartition:
 
     def is_idle(self) -> bool:
         machine = self.machine
-        return not (machine.is_writing or machine.has_changes or self.is_being_read or self.is_writing_dead_letters)
+        has_unwritten = machine.is_writing or machine.has_changes or machine.is_lingering
+        return not (has_unwritten or self.is_being_read or self.is_writing_dead_letters)
 
 
 class _Loading:
@@ -468,6 +469,11 @@ class SharePartitions:
         """Start persisting the pending changes of a share partition."""
         if led.machine.has_changes and not led.machine.is_writing:
             self._defer(self._write, led)
+
+    def flush(self, led: LedSharePartition) -> None:
+        """Like `write`, but also for changes that linger."""
+        led.machine.flush()
+        self.write(led)
 
     def _write(self, led: LedSharePartition) -> None:
         if led.error is not None or self._nursery is None or (write := led.machine.next_write()) is None:

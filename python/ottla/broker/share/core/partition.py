@@ -283,11 +283,14 @@ class SharePartition:
 
     # Acknowledging and releasing
 
-    def acknowledge(self, member_id: str, acknowledgements: Sequence[Acknowledgement], now_ms: int) -> int | None:
+    def acknowledge(
+        self, member_id: str, acknowledgements: Sequence[Acknowledgement], now_ms: int, *, may_linger: bool = False
+    ) -> int | None:
         """Apply a member's acknowledgements atomically. Offsets before the start offset are ignored.
 
         Args:
             acknowledgements: Already validated by `check_acknowledgements`.
+            may_linger: Whether their write may wait for `flush`, unless another member's records depend on it.
 
         Returns:
             The number of the write that the response must wait for, or None.
@@ -314,7 +317,20 @@ class SharePartition:
                 changed.append((run, first, last, ACKNOWLEDGED))
         for run in renewed:
             self._runs.put(run._replace(deadline_ms=self._arm(now_ms + self.settings.record_lock_duration_ms)))
-        return self._change(changed)
+        was_due, number = self.has_changes, self._change(changed)
+        is_far_from_full = 2 * self.capacity > self.settings.partition_max_record_locks
+        if may_linger and is_far_from_full and all(change[3] is ACKNOWLEDGED for change in changed):
+            self.has_changes = was_due
+        return number
+
+    @property
+    def is_lingering(self) -> bool:
+        """Whether there are changes for which no write is due yet."""
+        return bool(self._changed) and not self.has_changes
+
+    def flush(self) -> None:
+        """Make a write due for the changes that linger."""
+        self.has_changes |= self.is_lingering
 
     def _acknowledged_ranges(
         self, acknowledgements: Sequence[Acknowledgement]
