@@ -176,18 +176,21 @@ class ShareGroup(PartitionGroup[ShareMember]):
         return topic in self.subscribers
 
     def has_unassigned(self, existing: Container[uuid.UUID]) -> bool:
-        """Whether the assigned partitions of an existing, subscribed topic differ from its initialized ones."""
+        """Whether an existing, subscribed topic has an initialized partition that is in no member's target."""
         states = self.states
-        if states is None or not len(self.members) or not self.subscribers:
+        if states is None or not len(self.members):
             return False
-        given: dict[uuid.UUID, set[int]] = {}
-        for _, target in self.targets.items():
-            for topic_id, partitions in target.items():
-                given.setdefault(topic_id, set()).update(partitions)
-        return any(
-            topic_id in existing and found.name in self.subscribers and given.get(topic_id, set()) != found.partitions
+        left = {
+            (topic_id, partition)
             for topic_id, found in states.initialized.items()
-        )
+            if topic_id in existing and found.name in self.subscribers
+            for partition in found.partitions
+        }
+        for _, target in self.targets.items():
+            if not left:
+                break  # every heartbeat checks this, and often the first target has all partitions
+            left.difference_update((topic_id, at) for topic_id, partitions in target.items() for at in partitions)
+        return bool(left)
 
     def _records_after_removal(self, members: Collection[ShareMember], topics: Topics) -> list[CoordinatorRecord]:
         left = self.subscribers - Counter(name for member in members for name in member.topics)
