@@ -29,7 +29,9 @@ import os, celery
 app = celery.Celery(broker=os.environ["URL"])
 app.conf.task_acks_late = bool(os.environ["ACKS_LATE"])
 done = os.open(os.environ["DONE"], os.O_WRONLY | os.O_APPEND)
-app.task(name="empty")(lambda: os.write(done, b"x"))
+@app.task(name="empty")
+def empty():
+    os.write(done, b"x")
 """
 
 
