@@ -8,6 +8,7 @@ import re
 import time
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
+from functools import lru_cache
 from typing import Any, Final, TypeVar
 
 from ottla._common.queues import DELAY_MS_MAX, DELAY_SUFFIX, dead_letter_topic
@@ -40,6 +41,7 @@ def prefix_of(name: str) -> str:
     return name and f"{name}."
 
 
+@lru_cache(maxsize=1024)
 def topic_name(name: str, prefix: str = "") -> str:
     """Return the name of the Ottla queue for a framework's queue. It is `prefix + name` if a queue can have that."""
     name = prefix + name

@@ -23,7 +23,8 @@ from ottla.errors import KafkaError
 FETCH_MS: Final = 500
 """The longest fetch, for which closing a channel waits."""
 GATHER_S: Final = 0.005
-"""How long a fetch waits for half of the prefetch limit to become free, so that it acquires several tasks."""
+"""How long the next fetch waits so that it acquires several tasks: for half of the prefetch limit to become free, or
+for more tasks if they arrive in quick succession."""
 HAND_BACK_S: Final = 10.0
 JOIN_S: Final = 5.0
 PRIVATE_MESSAGES_MAX: Final = 1_000
@@ -119,7 +120,10 @@ class SharedQueue(Inbox):
                     if self._capacity is None and not self._is_closing:
                         await self._wakeup.wait()
                 elif count := await self._wait_for(capacity):
-                    await self._receive(await self._consumer.acquire(count, timeout_ms=FETCH_MS))
+                    began_s = time.monotonic()
+                    await self._receive(records := await self._consumer.acquire(count, timeout_ms=FETCH_MS))
+                    if len(records) < count and time.monotonic() < began_s + GATHER_S:
+                        await anyio.sleep(GATHER_S)
         finally:
             self._stopped.set()
 

@@ -22,6 +22,7 @@ from tests.kit.certificates import Authority
 from tests.kit.secure_cluster import ACLS
 from tests.kit.waiting import wait_until
 
+POOLS = "prefork", "threads", "solo"
 SHORT_LOCKS = {"group.share.min.record.lock.duration.ms": "1000", "group.share.record.lock.duration.ms": "2000"}
 
 
@@ -69,9 +70,12 @@ def test_a_clean_restart_loses_no_countdown_task(shop: Shop, admin: Admin) -> No
 
 
 @pytest.mark.soak
-@pytest.mark.parametrize("pool", ["prefork", "threads", "solo"])
-@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGQUIT], ids=["warm", "cold"])
+@pytest.mark.parametrize(
+    ("pool", "number"),
+    [*((pool, signal.SIGTERM) for pool in POOLS), ("prefork", signal.SIGQUIT), ("threads", signal.SIGQUIT)],
+)
 def test_restarts_use_up_no_attempts(shop: Shop, admin: Admin, pool: str, number: int) -> None:
+    """In a cold shutdown of the solo pool, Celery fails the running task and acknowledges it."""
     admin.queues.create("celery", max_attempts=2)
     names = [f"n{index}" for index in range(24)]
     for name in names:
@@ -90,7 +94,7 @@ def test_restarts_use_up_no_attempts(shop: Shop, admin: Admin, pool: str, number
 
 
 @pytest.mark.soak
-@pytest.mark.parametrize("pool", ["prefork", "threads", "solo"])
+@pytest.mark.parametrize("pool", POOLS)
 def test_a_task_outlasts_its_lock_and_a_warm_shutdown(shop: Shop, admin: Admin, pool: str) -> None:
     worker = shop.start("-P", pool, "-c", "1", task_acks_late=True)
     shop.app.send_task("note", ["long", 7])
