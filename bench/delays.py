@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from bench.servers import process_cpu_seconds
-from ottla.client import LATEST, TopicPartition
+from ottla.client import LATEST, NewTopic, TopicPartition
 from ottla.client.sync import Admin, Producer
 from ottla.testing.cluster import LocalCluster
 
@@ -41,7 +41,9 @@ def wait_for(admin: Admin, count: int) -> float:
 
 def measure(cluster: LocalCluster, admin: Admin, producer: Producer[Any, Any], waiting: int, due: int) -> None:
     pids = [node.pid for node in cluster.nodes.values()]
-    print("idle CPU without a queue:", idle_percent(pids))
+    admin.topics.create([NewTopic(name="plain", partitions=len(pids) ** 2, replication_factor=len(pids))])
+    time.sleep(2)
+    print("idle CPU with an ordinary topic:", idle_percent(pids))
     admin.queues.create("jobs")
     producer.send_and_wait("jobs", VALUE, delay_ms=1)
     wait_for(admin, 1)
