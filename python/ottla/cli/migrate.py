@@ -79,6 +79,8 @@ async def _show_progress(migration: Migration) -> None:
             text = f"records compared: {migration.verified}"
         elif trouble := migration.trouble():
             text = f"waiting for {trouble}"
+        elif not done and all(copy.goal is None for copy in migration.copier.copies.values()):
+            text = f"preparing topics: {len(migration.topics.found)}"
         else:
             text = progress_line(done, migration.bytes_left(), (done - first) / (now_s - first_s))
         if (migration.topics.found or migration.verified is not None) and (is_terminal or text != shown):
