@@ -75,6 +75,7 @@ for name in "$@"; do
     iproute2) package ip iproute2 ;;
     kubernetes) conda kubernetes kubernetes-server kubernetes-client etcd ;;
     franz_login) (cd "$here/$name" && PATH=$tools/../go/bin:$PATH go build -o "$tools/$name" .) ;;
+    franz_consumer) (cd tests/compat/go && PATH=$tools/../go/bin:$PATH go build -o "$tools/$name" ../../systems/consumers/franz.go) ;;
     kerberos)
       package krb5kdc krb5-kdc krb5-admin-server krb5-user libkrb5-dev libsasl2-modules-gssapi-mit
       make --no-print-directory .venv/.group-kerberos

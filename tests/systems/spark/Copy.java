@@ -19,6 +19,7 @@ public class Copy {
                     .option("kafka.bootstrap.servers", arguments[0])
                     .option("subscribe", "in")
                     .option("startingOffsets", "earliest")
+                    .option("kafka.isolation.level", "read_committed")
                     .load()
                     .selectExpr("CAST(value AS STRING)")
                     .writeStream()
