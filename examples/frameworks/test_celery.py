@@ -8,9 +8,8 @@ from celery.contrib.testing.worker import start_worker
 from ottla.testing.broker import EmbeddedBroker
 
 
-def test_a_worker_runs_a_task(ottla_broker: EmbeddedBroker, ottla_topic: str) -> None:
+def test_a_worker_runs_a_task(ottla_broker: EmbeddedBroker) -> None:
     app = Celery("shop", broker=f"ottla://{ottla_broker.bootstrap_servers}", backend="cache+memory://")
-    app.conf.task_default_queue = ottla_topic
 
     @app.task(name="add")
     def add(a: int, b: int) -> int:
