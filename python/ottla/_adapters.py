@@ -11,7 +11,7 @@ from contextlib import suppress
 from functools import lru_cache
 from typing import Any, Final, TypeVar
 
-from ottla._common.queues import DELAY_MS_MAX, DELAY_SUFFIX, dead_letter_topic
+from ottla._common.queues import DELAY_MS_MAX, DELAY_SUFFIX, dead_letter_topic, delay_topic
 from ottla._common.topics import is_valid_name
 from ottla.client import Admin, ConsumerRecord, Producer, SecuritySettings
 from ottla.client.lowlevel import block, submit
@@ -107,10 +107,19 @@ class Sender:
         """Note that a queue was deleted."""
         self._trusted_until_s.pop(queue, None)
 
+    async def exists(self, queue: str) -> bool:
+        """Whether the brokers have the topics of a queue."""
+        if self.knows(queue):
+            return True
+        await self.admin.network.refresh(topics := {queue, delay_topic(queue)})
+        return topics <= self.admin.network.view.topics.keys()
+
     async def ensure(self, queue: str) -> None:
         """Create a queue unless it exists. Raises `KafkaError`, also if a plain topic has its name."""
         if not self.knows(queue):
-            await self.admin.queues.create(queue, if_not_exists=True)
+            # `create` also reads the settings, and a sender without that permission would log a denial each time.
+            if not (queue in self._trusted_until_s and await self.exists(queue)):
+                await self.admin.queues.create(queue, if_not_exists=True)
             self._trusted_until_s[queue] = time.monotonic() + RECHECK_S
 
     async def send(self, queue: str, value: bytes, headers: Pairs = (), delay_ms: int = 0) -> None:

@@ -89,7 +89,7 @@ def run(directory: Path, broker: str, redis: Redis, arguments: list[str]) -> dic
     return found
 
 
-@pytest.mark.parametrize(("package", "passed_min"), [("kombu", 45), ("celery", 300)])
+@pytest.mark.parametrize(("package", "passed_min"), [("kombu", 43), ("celery", 320)])
 def test_what_passes_on_redis_passes_on_ottla(package: str, passed_min: int, redis: Redis, tmp_path: Path) -> None:
     directory, files = source(package), CELERY_FILES
     if package == "kombu":

@@ -7,12 +7,12 @@ from typing import Final
 
 from ottla._common.extras import needs_extra
 
-with needs_extra("celery", "The Celery transport"):
-    from kombu.transport import TRANSPORT_ALIASES
-
 __all__: list[str] = []
-
-TRANSPORT_ALIASES["ottla"] = "ottla.celery._transport:Transport"
 
 _NO_SERIALIZER: Final = (None, None, "application/x-ottla")
 """The value of the entry point. kombu has none for transports, so this is a serializer without encoder and decoder."""
+
+with needs_extra("celery", "The Celery transport"):
+    from kombu.transport import TRANSPORT_ALIASES
+
+TRANSPORT_ALIASES["ottla"] = "ottla.celery._transport:Transport"

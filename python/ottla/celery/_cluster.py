@@ -58,11 +58,7 @@ class Cluster:
 
     async def exists(self, queue: str) -> bool:
         """Whether the brokers have a queue of this name."""
-        topics, network = {topic := self.topic_of(queue), delay_topic(topic)}, self.sender.admin.network
-        if self.sender.knows(topic):
-            return True
-        await network.refresh(topics)
-        return topics <= network.view.topics.keys()
+        return await self.sender.exists(self.topic_of(queue))
 
     async def declare_private(self, name: str, owner: object, ttl_s: float | None) -> None:
         if (queue := self.private.get(name)) is None:

@@ -180,6 +180,17 @@ def test_a_plain_topic_is_not_taken_for_a_queue(connection: Connection, admin: A
         connection.Producer().publish(1, routing_key="orders", retry=True)
 
 
+def test_a_sender_creates_a_deleted_queue_again(
+    connection: Connection, admin: Admin, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("ottla._adapters.RECHECK_S", 0.0)
+    connection.Producer().publish("first", routing_key="deleted")
+    admin.queues.delete("deleted")
+    for text in "second", "third":
+        connection.Producer().publish(text, routing_key="deleted")
+    assert [message.payload for message in receive(connection, Queue("deleted"), 2)] == ["second", "third"]
+
+
 def test_any_of_several_servers_will_do(broker: EmbeddedBroker) -> None:
     dead = f"ottla://127.0.0.1:{free_ports(1)[0]}"
     with Connection(f"{dead};ottla://{broker.bootstrap_servers}") as connection:
