@@ -35,7 +35,14 @@ Job = ConsumerRecord[bytes, bytes]
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[EmbeddedCluster]:
     with ottla.embedded(brokers=3, settings=SETTINGS, faults=True) as running:
+        remaining(running, queue_of(running, partitions=3, jobs=1), 3)  # creates the internal topics
         yield running
+
+
+@pytest.fixture(autouse=True)
+def patient(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A leader that a busy host delays must not lose its turn, because its records would then be a surplus."""
+    monkeypatch.setattr(share_reader, "OVERDUE_S", 60.0)
 
 
 @contextmanager
@@ -70,6 +77,7 @@ def requests(consumer: ShareConsumer[Any, Any], api: str) -> int:
 
 
 @pytest.mark.anyio
+@pytest.mark.alone
 async def test_each_outcome_of_an_async_handler(cluster: EmbeddedCluster, caplog: pytest.LogCaptureFixture) -> None:
     queue, seen = queue_of(cluster, partitions=1, jobs=5), list[tuple[int, int]]()
 
@@ -90,7 +98,7 @@ async def test_each_outcome_of_an_async_handler(cluster: EmbeddedCluster, caplog
     async with client.ShareConsumer[bytes, int](servers, value_deserializer=int, fetch_max_wait_ms=100) as consumer:
         await consumer.subscribe(queue)
         with anyio.fail_after(30):
-            await consumer.run(handle, concurrency=2, timeout_ms=800)
+            await consumer.run(handle, concurrency=2, timeout_ms=400)
     assert sorted(seen) == [(0, 1), (1, 1), (1, 2), (2, 1), (2, 2), (3, 1), (4, 1), (4, 2)]
     assert "the database is down" in caplog.text
     assert f"{queue}-0 at offset 2 has timed out (attempt 1)" in caplog.text
@@ -344,7 +352,8 @@ def test_mistakes_are_named(cluster: EmbeddedCluster) -> None:
 
 
 @pytest.mark.soak
-def test_a_run_survives_restarts_and_leader_changes(cluster: EmbeddedCluster) -> None:
+def test_a_run_survives_restarts_and_leader_changes(cluster: EmbeddedCluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.undo()
     queue, done = "restarts", Counter[int]()
     cluster.admin.topics.create([client.NewTopic(name=queue, partitions=3, replication_factor=3)])
     cluster.admin.configs.alter(client.ResourceType.GROUP, queue, {"share.auto.offset.reset": "earliest"})

@@ -10,10 +10,10 @@ import asyncio
 import inspect
 import math
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from contextvars import Context
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final, Protocol
 
 import anyio
 import anyio.abc
@@ -23,18 +23,30 @@ from ottla._native import ConsumerRecord
 from ottla._schemas.pending import RegistryUnavailable
 from ottla.client._consumer.core.share_session import Acknowledgement, Acquired
 from ottla.client._consumer.decoding import DecodeError
-from ottla.client._consumer.runner import Runner, WrongHandler
-from ottla.client._consumer.share_reader import CLOSE_TIMEOUT_S, UPKEEP_S
+from ottla.client._consumer.runner import Runner, StopRequest, WrongHandler
+from ottla.client._consumer.share_reader import CLOSE_TIMEOUT_S, UPKEEP_S, ShareOptions, ShareReader
 from ottla.client._network.signal import Event, block
-from ottla.client._network.thread import call, in_daemon_thread, log
+from ottla.client._network.thread import call, client_thread, in_daemon_thread, log
 from ottla.client._tracing import handling
-
-if TYPE_CHECKING:
-    from ottla.client._consumer.share_consumer import ShareConsumer
 
 REGISTRY_RETRY_S: Final = 1.0
 
 Job = tuple[ConsumerRecord[Any, Any], Acquired]
+
+
+class _Consumer(Protocol):
+    """The parts of `ShareConsumer` that the runner uses."""
+
+    _reader: ShareReader
+    _options: ShareOptions
+    _stop: StopRequest
+    _returned: dict[int, Job]
+
+    async def _take(
+        self, limit: int, timeout_s: float, hold_s: float, stop: Event
+    ) -> list[ConsumerRecord[Any, Any]]: ...
+
+    def _settle(self, outcome: Acknowledgement, records: Iterable[ConsumerRecord[Any, Any]]) -> None: ...
 
 
 class JobRunner(Runner):
@@ -42,7 +54,7 @@ class JobRunner(Runner):
 
     def __init__(
         self,
-        consumer: ShareConsumer[Any, Any],
+        consumer: _Consumer,
         handler: Callable[[ConsumerRecord[Any, Any]], Any],
         concurrency: int,
         timeout_s: float,
@@ -51,7 +63,7 @@ class JobRunner(Runner):
     ) -> None:
         """With a `context`, the handler blocks, and each slot is a thread with a copy of that context."""
         super().__init__(concurrency, stop)
-        self._consumer, self._reader, self._lock = consumer, consumer._reader, consumer._lock
+        self._consumer, self._reader, self._lock = consumer, consumer._reader, client_thread().lock
         self._handler, self._concurrency, self._timeout_s = handler, concurrency, timeout_s
         self._context = context
         self._stopping = Event()
