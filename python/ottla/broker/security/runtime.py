@@ -219,7 +219,8 @@ class AclView:
             t.name for t in request.topics if t.name in self._image.topic_ids and (requester, t.name) not in recorded
         ]
         recorded.update((requester, name) for name in names)
-        return names if names or getattr(request, "notes", ()) else None
+        has_notes = requester.api is ApiKey.ALTER_MIRROR_STATE and bool(request.notes)
+        return names if names or has_notes else None
 
     def _topic_name(self, topic_id: Any) -> str | None:
         topic = self._image.topics.get(topic_id)
