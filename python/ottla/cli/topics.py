@@ -31,11 +31,12 @@ def list_topics(
 
     Example: ottla topics list --internal
     """
-    from ottla.console.formatting import lag_text
 
     async def main(admin: Admin) -> list[dict[str, Any]]:
         topics = await admin.topics.list_topics(internal=internal)
         mirrors = {name: each for name, each in (await admin.topics.mirrors()).items() if each.is_read_only}
+        if mirrors:
+            from ottla.console.formatting import lag_text
         return [
             {
                 "name": t.name,

@@ -6,7 +6,6 @@ from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 
 from ottla._common.mirrors import known_lag
-from ottla._protocol.messages.describe_mirrors import DescribeMirrorsRequest, DescribeMirrorsResponse
 from ottla._protocol.versions import ApiKey
 from ottla.client._network.network import Network
 from ottla.client._results import check
@@ -51,6 +50,8 @@ class Mirror:
 
 async def describe_mirrors(network: Network, names: Collection[str] | None) -> dict[str, Mirror]:
     """See `TopicsClient.mirrors`."""
+    from ottla._protocol.messages.describe_mirrors import DescribeMirrorsRequest, DescribeMirrorsResponse
+
     request = DescribeMirrorsRequest(names=None if names is None else tuple(names))
     try:
         response: DescribeMirrorsResponse = await network.send_any(ApiKey.DESCRIBE_MIRRORS, request)
