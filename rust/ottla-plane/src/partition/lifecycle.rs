@@ -92,18 +92,7 @@ impl Partition {
         lower_recovery_point(dir, &io, parts.next_offset)?;
         dir.inventory.record_opened(&topic_partition)?;
         let mut log = make_log(dir, &topic_partition, &path, dir.share_config(config), parts, io);
-        if log.config.flush_messages <= 1 && log.synced_offset < log.next_offset {
-            // Readers must not see records that a power failure could still lose.
-            log.request_sync();
-            dir.wait_written(&log.io);
-            if log.io.failed_generation().is_some() {
-                let source = std::io::Error::other("syncing the recovered log failed");
-                return Err(Error::Storage {
-                    doing: "opening a log",
-                    source,
-                });
-            }
-        }
+        sync_if_required(dir, &mut log)?;
         let high_watermark =
             find_high_watermark(dir, &log).map_err(Error::storage("looking for the high watermark"))?;
         log.on_high_watermark(high_watermark.offset);
@@ -533,6 +522,19 @@ fn make_log(
     );
     log.adopt_unsynced();
     log
+}
+
+/// With `flush.messages=1`, readers must not see recovered records that a power failure could still lose.
+fn sync_if_required(dir: &LogDir, log: &mut Log) -> Result<()> {
+    if log.config.flush_messages <= 1 && log.synced_offset < log.next_offset {
+        log.request_sync();
+        dir.wait_written(&log.io);
+        if log.io.failed_generation().is_some() {
+            let source = std::io::Error::other("syncing the recovered log failed");
+            return Err(Error::storage("opening a log")(source));
+        }
+    }
+    Ok(())
 }
 
 /// Returns the position of the checkpointed high watermark. A leader without followers then advances it to the log end
