@@ -151,7 +151,7 @@ class QueueSizes:
     async def partition_bytes(self, native: Partition) -> int:
         """Return the unfinished bytes of a partition that this broker leads. May raise `KafkaError` or OSError."""
         if (queue := self._queue_of(native.topic)) is None:
-            raise KafkaError(ErrorCode.INVALID_REQUEST, f"{native.topic} is not a queue")
+            raise KafkaError(ErrorCode.UNSUPPORTED_VERSION, f"{native.topic} is not a queue")  # as Kafka responds
         offsets = native.offsets()
         if offsets.log_start_offset >= offsets.log_end_offset:
             return 0

@@ -114,7 +114,7 @@ class Queues:
             return await level.count_jobs()
         resource = ConfigResource(ResourceType.TOPIC, native.topic)
         is_opening = delay_target(self._metadata.committed_configs.get(resource, {}))
-        raise KafkaError(ErrorCode.LEADER_NOT_AVAILABLE if is_opening else ErrorCode.INVALID_REQUEST)
+        raise KafkaError(ErrorCode.LEADER_NOT_AVAILABLE if is_opening else ErrorCode.UNSUPPORTED_VERSION)
 
     async def families(self) -> list[Family]:
         """Return the metrics. Each broker reports the partitions that it leads, so sum them over the cluster."""
