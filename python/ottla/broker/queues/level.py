@@ -44,6 +44,7 @@ RETRY_MAX_S: Final = 0.5
 OWN_CLOCK_TOLERANCE_MS: Final = 5
 FOLLOWER_TOLERANCE_MS: Final = 250
 """The variation of the replication delay that is not taken for a change of the leader's clock."""
+NO_TIMESTAMP: Final = -1
 _ATTRIBUTES: Final = 22
 """The position of the byte in a batch that has its codec and its control flag."""
 _CODEC, _CONTROL = 0x07, 0x20
@@ -253,7 +254,10 @@ class Level:
             await self._produce(to, build_batch(levels.records_for(to, jobs, instant()), compression=codec))
         except (KafkaError, OSError) as error:
             code = error.code if isinstance(error, KafkaError) else None
-            if code in _REJECTIONS and (half := len(jobs) // 2):
+            if code is ErrorCode.INVALID_TIMESTAMP and all(job.timestamp_ms is None for job in jobs):
+                # This broker's clock is too far from that of the queue's leader.
+                await self._write(to, [job._replace(timestamp_ms=NO_TIMESTAMP) for job in jobs], codec, failed, errors)
+            elif code in _REJECTIONS and (half := len(jobs) // 2):
                 await self._write(to, jobs[:half], codec, failed, errors)
                 await self._write(to, jobs[half:], codec, failed, errors)
             elif code is ErrorCode.MESSAGE_TOO_LARGE and codec != "zstd":

@@ -15,6 +15,8 @@ import ottla
 from ottla import client
 from ottla._common.queues import DELAY_HEADER, DELAY_MS_MAX, DELAY_PARTITIONS, delay_topic_configs
 from ottla._native import murmur2
+from ottla.broker.instant import Instant
+from ottla.broker.queues.core import levels
 from ottla.broker.queues.level import JOBS_MAX
 from ottla.client import NewTopic, TopicPartition
 from ottla.client.sync import Producer
@@ -239,10 +241,27 @@ def test_a_jump_of_the_wall_clock_releases_nothing(monkeypatch: pytest.MonkeyPat
         assert values(broker, "steady") == [b"job"]
 
 
+def test_a_clock_far_ahead_of_the_queues_leader_strands_no_job(
+    broker: EmbeddedBroker, producer: Producer[Any, Any], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    records_for = levels.records_for
+
+    def ahead(to: Any, jobs: Any, now: Instant) -> Any:
+        return records_for(to, jobs, Instant(now.now_ms, now.wall_ms + 5 * HOUR_MS))
+
+    monkeypatch.setattr(levels, "records_for", ahead)
+    broker.admin.queues.create("ahead")
+    producer.send_and_wait("ahead", b"job", delay_ms=HOUR_MS)
+    broker.clock.advance(hours=2)
+    assert [(record.value, record.timestamp_ms) for record in broker.records("ahead")] == [(b"job", -1)]
+    wait_until(lambda: broker.admin.queues.describe("ahead").jobs)
+
+
 @pytest.mark.slow
 def test_a_new_leader_with_another_clock_is_neither_early_nor_late() -> None:
     with ottla.embedded(brokers=3) as cluster:
         cluster.admin.queues.create("moved")
+        wait_until(lambda: all(broker._movable_clock.shared_work for broker in cluster.brokers.values()))
         for hours, broker in enumerate(cluster.brokers.values()):
             broker.clock.advance(hours=5 * hours)
         with Producer[Any, Any](cluster.bootstrap_servers) as producer:
