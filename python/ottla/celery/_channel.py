@@ -8,7 +8,7 @@ import time
 import uuid
 from collections.abc import Callable, Mapping
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 import anyio
 from kombu.exceptions import ChannelError
@@ -19,9 +19,6 @@ from ottla.celery._exchanges import EXCHANGE_TYPES, Binding
 from ottla.celery._messages import Envelope, Received
 from ottla.celery._queues import PrivateQueue, SharedQueue
 from ottla.client.lowlevel import Event, block
-
-if TYPE_CHECKING:
-    from ottla.celery._transport import Transport
 
 READ_AHEAD: Final = 32
 """Without a prefetch limit, a channel acquires this many messages beyond those that the application has received."""
@@ -55,9 +52,9 @@ class Channel(base.StdChannel):  # type: ignore[misc]
 
     Message = base.Message
 
-    def __init__(self, connection: Transport, channel_id: int) -> None:
+    def __init__(self, connection: Any, channel_id: int) -> None:
         self.connection: Any = connection
-        """None after `close`. kombu reads it."""
+        """The `Transport`, or None after `close`. kombu reads it."""
         self.channel_id = channel_id
         self.closed = False
         self._pid = os.getpid()
