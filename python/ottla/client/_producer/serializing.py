@@ -38,7 +38,8 @@ class Serializers:
 
     def headers(self, headers: Headers) -> Headers:
         """Remove the schema ids that would contradict those that the serializers write."""
-        return without_ids(headers, self._key_for_topic, self._value_for_topic)
+        kept: Headers = without_ids(headers, self._key_for_topic, self._value_for_topic)
+        return kept
 
     def records(
         self, records: Iterator[Any], topic: str | None, held: list[tuple[Any, SchemaPending]]
