@@ -137,10 +137,8 @@ def _wake_asyncio(loop: asyncio.AbstractEventLoop, thread_id: int, future: async
     if threading.get_ident() == thread_id:
         _finish(future)
         return
-    try:  # noqa: SIM105  # `suppress` costs three calls
+    with suppress(RuntimeError):  # the loop has ended
         loop.call_soon_threadsafe(_finish, future)
-    except RuntimeError:  # the loop has ended
-        pass
 
 
 def _finish(future: asyncio.Future[None]) -> None:

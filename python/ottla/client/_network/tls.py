@@ -90,12 +90,11 @@ class TlsLayer(asyncio.BufferedProtocol):
                     self.handshake.set_result(None)
             while self._decrypt() and not self._is_closing:
                 pass
-        except ssl.SSLWantReadError:
-            pass
         except ssl.SSLZeroReturnError:
             self._fail(None)
         except ssl.SSLError as error:
-            self._fail(error)
+            if not isinstance(error, ssl.SSLWantReadError):
+                self._fail(error)
         if self._outgoing.pending and not self._is_closing:
             self._transport.write(self._outgoing.read())
 
