@@ -118,7 +118,8 @@ class Client:
                         raise TransactionEnded
                     gaps += (is_gap := code is ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER)
                     is_full = code is ErrorCode.POLICY_VIOLATION and "is full" in (answer.error_message or "")
-                    self.world.rejections += is_full
+                    if is_full:
+                        self.world.rejections += 1
                     may_retry = code.retriable or is_full or (is_gap and gaps <= self.gaps_max)
                     assert may_retry, f"{self.name} cannot retry {code.name} of {api.name}: {answer}"
             except KafkaError:
