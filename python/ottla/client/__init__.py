@@ -33,9 +33,10 @@ if TYPE_CHECKING:
     from ottla.client._admin.configs import AlterOperation, ConfigEntry, ConfigsClient, ConfigSource, ResourceType
     from ottla.client._admin.group_descriptions import GroupDescription, GroupMember
     from ottla.client._admin.groups import GroupListing, GroupsClient, PartitionLag
+    from ottla.client._admin.job_counts import JobCounts
     from ottla.client._admin.mirrors import Mirror, MirrorPartition
     from ottla.client._admin.offsets import EARLIEST, LATEST, MAX_TIMESTAMP, ListedOffset, OffsetsClient
-    from ottla.client._admin.queue_descriptions import JobCounts, QueueDescription
+    from ottla.client._admin.queue_descriptions import QueueDescription
     from ottla.client._admin.queues import QueuesClient
     from ottla.client._admin.redrive import Redriven
     from ottla.client._admin.replicas import Reassignment, ReplicaLogDir, ReplicasClient
@@ -75,7 +76,8 @@ else:
             "ottla.client._admin.groups": "GroupListing GroupsClient PartitionLag",
             "ottla.client._admin.mirrors": "Mirror MirrorPartition",
             "ottla.client._admin.offsets": "EARLIEST LATEST MAX_TIMESTAMP ListedOffset OffsetsClient",
-            "ottla.client._admin.queue_descriptions": "JobCounts QueueDescription",
+            "ottla.client._admin.job_counts": "JobCounts",
+            "ottla.client._admin.queue_descriptions": "QueueDescription",
             "ottla.client._admin.queues": "QueuesClient",
             "ottla.client._admin.redrive": "Redriven",
             "ottla.client._admin.replicas": "Reassignment ReplicaLogDir ReplicasClient",

@@ -17,9 +17,10 @@ from ottla.client._admin.cluster import Feature, QuorumDescription
 from ottla.client._admin.configs import AlterOperation, ConfigEntry, ResourceType
 from ottla.client._admin.group_descriptions import GroupDescription
 from ottla.client._admin.groups import GroupListing, PartitionLag
+from ottla.client._admin.job_counts import JobCounts
 from ottla.client._admin.mirrors import Mirror
 from ottla.client._admin.offsets import ListedOffset
-from ottla.client._admin.queue_descriptions import JobCounts, QueueDescription
+from ottla.client._admin.queue_descriptions import QueueDescription
 from ottla.client._admin.queues import BACKOFF_MS, MAX_BACKOFF_MS, MAX_BYTES
 from ottla.client._admin.redrive import Redriven
 from ottla.client._admin.replicas import Errors, Reassignment, ReplicaLogDir

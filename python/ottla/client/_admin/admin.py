@@ -116,7 +116,7 @@ class Admin(Client):
         """Job queues."""
         from ottla.client._admin.queues import QueuesClient
 
-        return QueuesClient(self)
+        return QueuesClient(self, self)
 
     @cached_property
     def transactions(self) -> TransactionsClient:

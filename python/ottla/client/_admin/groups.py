@@ -32,8 +32,8 @@ from ottla._protocol.messages.streams_group_heartbeat import StreamsGroupHeartbe
 from ottla._protocol.versions import ApiKey
 from ottla.client._admin.coordinators import all_coordinators
 from ottla.client._admin.group_descriptions import SHARE, STREAMS, GroupDescription, GroupMember, describe_group
+from ottla.client._admin.job_counts import JobCounts, job_counts
 from ottla.client._admin.offsets import EARLIEST, LATEST, OffsetsClient
-from ottla.client._admin.queue_descriptions import JobCounts, job_counts
 from ottla.client._names import checked_offsets, topic_names
 from ottla.client._network.network import Network
 from ottla.client._records import OffsetAndMetadata

@@ -23,7 +23,8 @@ from ottla.errors import AuthorizationError, ErrorCode, KafkaError
 
 if TYPE_CHECKING:
     from ottla._native import ConsumerRecord
-    from ottla.client._admin.admin import Admin
+    from ottla.client._admin.parts import AdminParts
+    from ottla.client._base import Client
 
 REPLICAS: Final = 3
 BACKOFF_MS: Final = 1_000
@@ -62,8 +63,8 @@ class QueuesClient:
     due yet, and the dead-letter topic `dlq.NAME`.
     """
 
-    def __init__(self, admin: Admin) -> None:
-        self._admin, self._network = admin, admin.network
+    def __init__(self, admin: AdminParts, client: Client) -> None:
+        self._admin, self._client, self._network = admin, client, admin.network
 
     async def create(
         self,
@@ -276,7 +277,7 @@ class QueuesClient:
             KafkaError: There is no such queue or letter, the queue is full, or another redrive has taken over.
         """
         await self._settings(name)
-        return await redrive(self._admin, name, only)
+        return await redrive(self._admin, self._client, name, only)
 
     async def delete(self, name: str) -> None:
         """Delete a queue with its waiting, delayed and dead jobs. Its group is deleted unless it has members.

@@ -25,7 +25,8 @@ from ottla.errors import AuthorizationError, ErrorCode, KafkaError
 
 if TYPE_CHECKING:
     from ottla._native import ConsumerRecord
-    from ottla.client._admin.admin import Admin
+    from ottla.client._admin.parts import AdminParts
+    from ottla.client._base import Client
     from ottla.client._network.network import Network
     from ottla.client._producer.producer import Producer
 
@@ -65,7 +66,7 @@ class DeadRange(NamedTuple):
         return OffsetAndMetadata(offset, metadata=",".join(str(at) for at in sorted(self.moved) if at > offset))
 
 
-async def dead_ranges(admin: Admin, queue: str, *, is_moving: bool = False) -> dict[TopicPartition, DeadRange]:
+async def dead_ranges(admin: AdminParts, queue: str, *, is_moving: bool = False) -> dict[TopicPartition, DeadRange]:
     """Return the dead letters of a queue. Raises `KafkaError`."""
     (view,) = await admin.topics.describe([dead_letter_topic(queue)])
     partitions = [TopicPartition(view.name, index) for index in view.partitions]
@@ -90,7 +91,7 @@ async def dead_ranges(admin: Admin, queue: str, *, is_moving: bool = False) -> d
     return found
 
 
-async def latest_letters(admin: Admin, queue: str, max_records: int) -> list[ConsumerRecord]:
+async def latest_letters(admin: AdminParts, queue: str, max_records: int) -> list[ConsumerRecord]:
     """See `QueuesClient.dead_letters`."""
     found: list[ConsumerRecord] = []
     left_bytes = LISTED_BYTES_MAX
@@ -120,12 +121,12 @@ async def _read(network: Network, at: TopicPartition, offset: int) -> tuple[list
     return await network.retrying(once)
 
 
-async def redrive(admin: Admin, queue: str, only: tuple[int, int] | None) -> Redriven:
-    """See `QueuesClient.redrive`."""
+async def redrive(admin: AdminParts, client: Client, queue: str, only: tuple[int, int] | None) -> Redriven:
+    """See `QueuesClient.redrive`. The producers get the brokers and credentials of `client`."""
     from ottla.client._consumer.decoding import dead_letter_producer
 
     settings = {"transactional.id": redrive_group(queue), "batch.size": str(BATCH_BYTES), "linger.ms": "5"}
-    async with dead_letter_producer(admin, settings) as producer, dead_letter_producer(admin) as keeper:
+    async with dead_letter_producer(client, settings) as producer, dead_letter_producer(client) as keeper:
         await producer.init_transactions()  # this ends the transaction of an earlier redrive, and fences it
         mover = _Mover(admin, queue, producer, keeper)
         ranges = await dead_ranges(admin, queue, is_moving=True)
@@ -142,7 +143,7 @@ async def redrive(admin: Admin, queue: str, only: tuple[int, int] | None) -> Red
 
 
 class _Mover:
-    def __init__(self, admin: Admin, queue: str, producer: Producer, keeper: Producer) -> None:
+    def __init__(self, admin: AdminParts, queue: str, producer: Producer, keeper: Producer) -> None:
         self._admin, self._queue, self._producer, self._keeper = admin, queue, producer, keeper
         self._may_delete = True
         self.moved = 0

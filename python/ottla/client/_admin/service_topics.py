@@ -8,8 +8,8 @@ from dataclasses import replace
 from typing import Final
 
 from ottla._common.topics import BACKUP, is_service_topic
-from ottla.client._admin.admin import Admin
 from ottla.client._admin.configs import ResourceType
+from ottla.client._admin.parts import AdminParts
 from ottla.client._admin.topics import NewTopic
 from ottla.client._network.thread import log
 from ottla.errors import ErrorCode, KafkaError
@@ -18,7 +18,7 @@ BROKERS_MAX: Final = 32
 """The highest reduced replication factor that is tried."""
 
 
-async def create_service_topic(admin: Admin, topic: NewTopic) -> None:
+async def create_service_topic(admin: AdminParts, topic: NewTopic) -> None:
     """Create a topic, with fewer replicas than it specifies only if the cluster has fewer brokers.
 
     A broker that is down still counts. Metadata omits it, and so does DescribeCluster before Kafka 4.0, but a KRaft
@@ -50,7 +50,7 @@ async def create_service_topic(admin: Admin, topic: NewTopic) -> None:
     raise rejection
 
 
-async def ensure_service_topic(admin: Admin, topic: NewTopic) -> bool:
+async def ensure_service_topic(admin: AdminParts, topic: NewTopic) -> bool:
     """Like `create_service_topic`, but return False if the topic exists. That needs no `Create` permission."""
     try:
         await create_service_topic(admin, topic)
@@ -64,7 +64,7 @@ async def ensure_service_topic(admin: Admin, topic: NewTopic) -> bool:
     return True
 
 
-async def ensure_state_topic(admin: Admin, topic: NewTopic, contents: str) -> int:
+async def ensure_state_topic(admin: AdminParts, topic: NewTopic, contents: str) -> int:
     """Create a compacted topic if it is missing, have it backed up, and return its number of partitions.
 
     `contents` says what the topic holds, for the error message.
@@ -81,7 +81,7 @@ async def ensure_state_topic(admin: Admin, topic: NewTopic, contents: str) -> in
     return len(view.partitions)
 
 
-async def _check_compacted(admin: Admin, topic: str, contents: str) -> None:
+async def _check_compacted(admin: AdminParts, topic: str, contents: str) -> None:
     """Check that retention cannot delete a topic's records. The check is skipped without `DescribeConfigs`."""
     try:
         entries = await admin.configs.describe(ResourceType.TOPIC, topic, keys=["cleanup.policy"])
@@ -93,7 +93,7 @@ async def _check_compacted(admin: Admin, topic: str, contents: str) -> None:
         raise KafkaError(ErrorCode.INVALID_CONFIG, text)
 
 
-async def _request_backup(admin: Admin, topic: str) -> None:
+async def _request_backup(admin: AdminParts, topic: str) -> None:
     """Have an Ottla cluster with a bucket back up a service's topic, unless it recognises the name anyway.
 
     Apache Kafka rejects the setting, and so does a cluster in which the client lacks `AlterConfigs`. That is no error.
@@ -106,7 +106,7 @@ async def _request_backup(admin: Admin, topic: str) -> None:
             log.log(level, "%s=true is not set on %s: %s", BACKUP, topic, error)
 
 
-async def _try_create(admin: Admin, topic: NewTopic) -> KafkaError | None:
+async def _try_create(admin: AdminParts, topic: NewTopic) -> KafkaError | None:
     """Create the topic, or return the rejection of its replication factor."""
     try:
         await admin.topics.create([topic])
@@ -117,7 +117,7 @@ async def _try_create(admin: Admin, topic: NewTopic) -> KafkaError | None:
     return None
 
 
-async def _has_one_controller(admin: Admin) -> bool:
+async def _has_one_controller(admin: AdminParts) -> bool:
     """Distinguish a single broker from the first broker of a cluster that is still starting."""
     with suppress(KafkaError):  # the client may lack the permission, and a cluster with ZooKeeper has no quorum
         return len((await admin.cluster.describe_quorum()).voters) == 1
