@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import json
+import logging
 import os
 import uuid
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from datetime import datetime
 from typing import Any, Final, NoReturn
 
@@ -13,7 +14,6 @@ import msgspec
 from django.apps import apps
 from django.core import checks
 from django.core.exceptions import ImproperlyConfigured
-from django.db import connections
 from django.tasks import Task, TaskResult, TaskResultStatus
 from django.tasks.backends.base import BaseTaskBackend
 from django.tasks.signals import task_enqueued
@@ -21,6 +21,10 @@ from django.utils import timezone
 from django.utils.json import normalize_json
 
 from ottla._adapters import SECURITY_OPTIONS, SEND_OPTIONS, Sender, ms_until, prefix_of, topic_name, wait
+from ottla.django._commits import after_commits
+from ottla.errors import KafkaError
+
+log = logging.getLogger("ottla.django")
 
 OWN_OPTIONS: Final = frozenset({"bootstrap_servers", "enqueue_on_commit", "prefix"})
 
@@ -108,11 +112,15 @@ class OttlaBackend(BaseTaskBackend):  # type: ignore[misc]
         sender, value, result = self._sender, job.encode(), new_result(task, job)
 
         def send() -> None:
-            sender.send_blocking(self._topic(task.queue_name), value, delay_ms=ms_until(job.due_s))
+            try:
+                sender.send_blocking(self._topic(task.queue_name), value, delay_ms=ms_until(job.due_s))
+            except KafkaError as error:
+                log.error("Task id=%s path=%s was not sent: %s", job.id, job.task, error)
+                raise
             task_enqueued.send(type(self), task_result=result)
 
         if self.options.get("enqueue_on_commit", True):
-            _after_commits(send)
+            after_commits(send)
         else:
             send()
         return result
@@ -149,18 +157,3 @@ def new_result(task: Task, job: Job) -> TaskResult:
         errors=[],
         worker_ids=[],
     )
-
-
-def _after_commits(function: Callable[[], None]) -> None:
-    """Call a function when all of this thread's atomic blocks have committed, and never after a rollback."""
-    waiting = [one for one in connections.all(initialized_only=True) if one.in_atomic_block]
-    if not waiting:
-        function()
-
-    def on_commit() -> None:
-        waiting.pop()
-        if not waiting:
-            function()
-
-    for connection in waiting:
-        connection.on_commit(on_commit)

@@ -181,6 +181,32 @@ def test_declared_tasks_run_and_nothing_else(project: Project, broker: EmbeddedB
     assert (found.jobs.waiting, found.jobs.running, found.jobs.retrying, found.delayed) == (0, 0, 0, 1)
 
 
+def test_a_rejected_task_does_not_drop_the_later_tasks_of_its_transaction(
+    project: Project, broker: EmbeddedBroker
+) -> None:
+    project.shell("""
+        import unittest
+        from ottla.errors import KafkaError
+        raises = unittest.TestCase().assertRaisesRegex
+        with raises(KafkaError, "max.message.bytes"), transaction.atomic():
+            note.enqueue("first")
+            note.enqueue("x" * 2**21)
+            transaction.on_commit(lambda: write("hook"))
+            note.enqueue("second")
+            note.enqueue("y" * 2**21)
+            note.enqueue("third")
+            with raises(ZeroDivisionError, ""), transaction.atomic():
+                note.enqueue("rolled back")
+                1 / 0
+        with transaction.atomic():
+            note.enqueue("next transaction")
+    """)
+    sent = [json.loads(record.value or b"")["args"] for record in broker.records(project.queue)]
+    assert sent == [["first"], ["second"], ["third"], ["next transaction"]]
+    assert project.ledger() == [["hook"]]
+    assert project.output().count("path=shop.tasks.note was not sent") == 2
+
+
 def test_the_system_check_names_an_unknown_option(project: Project) -> None:
     project.configure(bootstrap_servers="localhost:1", result_ttl=5)
     assert "(ottla.E001) TASKS['default']['OPTIONS']: 'result_ttl' is not supported" in project.run("check", status=1)
