@@ -47,6 +47,7 @@ class Prompt:
         self.message = HELP
         self._cluster = cluster
         self._quit = quit_
+        self._paused: set[int] = set()
 
     async def execute(self, line: str) -> None:
         """Execute one command."""
@@ -62,6 +63,11 @@ class Prompt:
             self.message = f"node {name} {'is already running' if node.is_running else 'is not running'}"
             return
         self.message = f"{verb} {name} ..."
+        self._paused = self._paused | {int(name)} if verb == "pause" else self._paused - {int(name)}
+        if verb == "start" and not self._has_quorum_with(int(name)):
+            node.launch()  # it cannot serve until a later command, so `start` would time out and kill it
+            self.message = f"node {name} waits for a majority of the controllers: start or resume another node"
+            return
         acts = {"kill": node.kill, "stop": node.terminate, "start": node.start}
         act = acts.get(verb) or partial(os.kill, node.pid, signal.SIGSTOP if verb == "pause" else signal.SIGCONT)
         try:
@@ -70,6 +76,14 @@ class Prompt:
             self.message = str(error)
         else:
             self.message = f"{_DONE[verb]} {name}"
+
+    def _has_quorum_with(self, starting_id: int) -> bool:
+        votes = [
+            node_id == starting_id or (node.is_running and node_id not in self._paused)
+            for node_id, node in self._cluster.nodes.items()
+            if "controller" in node.settings["process.roles"]
+        ]
+        return 2 * sum(votes) > len(votes)
 
 
 def run(*, brokers: int, port: int, data_dir: Path, secure: bool, settings: Mapping[str, str]) -> None:

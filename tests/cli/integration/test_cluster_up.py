@@ -47,6 +47,19 @@ def test_the_view_keeps_its_connections_and_recovers_from_an_outage(
         trio.run(watch, cluster)
 
 
+@pytest.mark.slow
+def test_nodes_start_one_by_one_after_the_loss_of_the_quorum(tmp_path: Path) -> None:
+    with LocalCluster(tmp_path, brokers=3) as cluster:
+        prompt = cluster_up.Prompt(cluster, lambda: None)
+        for line in "kill 1", "kill 2", "pause 3", "start 1":
+            trio.run(prompt.execute, line)
+        assert prompt.message == "node 1 waits for a majority of the controllers: start or resume another node"
+        for line in "kill 3", "start 3":
+            trio.run(prompt.execute, line)
+        assert prompt.message == "started 3"
+        assert [node.is_running for node in cluster.nodes.values()] == [True, False, True]
+
+
 def test_sigterm_stops_the_cluster_quietly(tmp_path: Path) -> None:
     command = [*OTTLA, "cluster", "up", "--brokers", "1", "--port", "0", "--data-dir", str(tmp_path / "data")]
     output = tmp_path / "output"
