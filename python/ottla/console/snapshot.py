@@ -242,6 +242,8 @@ class ClusterSnapshot:
     """Records per second, excluding internal topics."""
     groups: dict[str, GroupState] = field(default_factory=dict)
     queues: dict[str, QueueState] = field(default_factory=dict)
+    undescribed_queues: int = 0
+    """The queues that `queues` still lacks, because each round has a time budget."""
     transactions: dict[TopicPartition, OpenTransaction] = field(default_factory=dict)
     findings: list[Finding] = field(default_factory=list)
     trouble: str | None = None

@@ -287,6 +287,7 @@ class Watcher:
                 continue  # it has just been deleted
             if anyio.current_time() > deadline_s and (has_failed or not self._is_thorough):
                 break
+        snapshot.undescribed_queues = len(set(self._queue_names) - snapshot.queues.keys())
 
     async def poll_queue(self, name: str) -> QueueState:
         """Describe a queue and check its health now. Raises `KafkaError` if there is no such queue."""

@@ -8,7 +8,9 @@ import httpx
 import pytest
 
 import ottla
+from ottla.client import Admin
 from ottla.client.sync import Producer, ShareConsumer
+from ottla.console import watch
 from ottla.testing.embedded_broker import EmbeddedBroker
 from tests.kit.console import SCRIPT, serving
 from tests.kit.waiting import wait_until
@@ -70,3 +72,15 @@ def test_other_dead_letters_return_to_their_origin_whole_or_not_at_all(running: 
         assert send_again(b"forged", "connect", topic="_schemas", offset="0") == 403
     records = [(record.value, record.headers) for record in broker.records("orders")]
     assert records == [(b"original", TRACE), (b"of the client", TRACE), (b"original", TRACE)]
+
+
+@pytest.mark.anyio
+async def test_queues_beyond_the_budget_of_a_round_are_counted(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(watch, "GROUPS_FOR_S", -1.0)
+    async with ottla.embedded() as broker, Admin(servers := broker.bootstrap_servers) as admin:
+        for name in "a", "b":
+            await admin.queues.create(name)
+        watcher = watch.Watcher(admin, servers)
+        for expected in (1, 1), (2, 0):
+            await watcher.poll()
+            assert (len(watcher.snapshot.queues), watcher.snapshot.undescribed_queues) == expected
