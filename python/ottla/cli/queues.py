@@ -96,7 +96,8 @@ def _row(queue: QueueDescription) -> dict[str, Any]:
 
 def _print_table(rows: list[dict[str, Any]], columns: list[str]) -> None:
     shown = [{**row, "oldest": None if (ms := row["oldest_age_ms"]) is None else duration(ms)} for row in rows]
-    print_rows(shown, columns, as_json=False, empty="There are no queues. `ottla queues create NAME` creates one.")
+    empty = "There are no queues that you may describe. `ottla queues create NAME` creates one."
+    print_rows(shown, columns, as_json=False, empty=empty)
 
 
 def _exit_if_incomplete(found: list[QueueDescription]) -> None:
