@@ -132,7 +132,7 @@ class AccessClient:
         Raises:
             KafkaError: `RESOURCE_NOT_FOUND` if a named user has no credentials.
         """
-        wanted = tuple(UserName(name=name) for name in names) or None
+        wanted = tuple(UserName(name=name) for name in names)  # empty means all, as the Java client sends it
         response: DescribeUserScramCredentialsResponse = await self._network.send_any(
             ApiKey.DESCRIBE_USER_SCRAM_CREDENTIALS, DescribeUserScramCredentialsRequest(users=wanted)
         )
