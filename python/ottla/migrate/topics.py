@@ -196,7 +196,7 @@ class Topics:
             entries = await self._source.configs.describe(ResourceType.TOPIC, name)
         except KafkaError as error:
             advice = "" if error.retriable else ". Its login needs DescribeConfigs on the topic"
-            raise KafkaError(error.code, f"the source: {error}{advice}") from error
+            raise KafkaError(error.code, f"the source: {str(error).rstrip('.')}{advice}") from error
         if mirror is None:
             await self._create(view, there, entries)
             self.created.add(name)
@@ -296,6 +296,9 @@ class Topics:
 
         self._omit(topic, await apply_accepted(changes, alter))
         here, there = values_of(source), values_of(target) | changes
+        for name, value in self._included(overrides(target) | changes).items():
+            if name in here and value != here[name]:
+                self._report.notice(f"{topic} keeps {name}={value} in the target, and has {here[name]} in the source")
         for name in RETENTION:
             if is_stricter(name, there, here) and (name == POLICY or "delete" in policies(there)):
                 raise _Obstacle(

@@ -128,6 +128,19 @@ def test_an_empty_topic_is_replaced_and_keeps_longer_retention(
     assert setting(new, "kept-long", "retention.ms") == "-1"
 
 
+def test_a_setting_that_the_source_has_removed_is_reset_or_named(
+    old: EmbeddedBroker, new: EmbeddedBroker, run: Any
+) -> None:
+    configs = {"max.message.bytes": "1000", "retention.ms": "-1", "compression.type": "gzip"}
+    old.create_topic("unset", configs=configs)
+    assert "keeps" not in run(old, new, "--topics", "unset").err
+    old.admin.configs.alter(ResourceType.TOPIC, "unset", dict.fromkeys(configs))
+    ran = run(old, new, "--topics", "unset", "--promote")
+    assert setting(new, "unset", "max.message.bytes") == setting(old, "unset", "max.message.bytes")
+    assert "unset keeps retention.ms=-1 in the target, and has 604800000 in the source" in ran.err
+    assert "unset keeps compression.type=gzip in the target" in ran.err
+
+
 def test_a_setting_that_the_target_rejects_is_listed(new: EmbeddedBroker, run: Any, tmp_path: Path) -> None:
     with embedded(settings=bucket_settings(tmp_path)) as old:
         for topic, name in (("tiered", "remote.storage.enable"), ("diskless", "diskless.enable")):

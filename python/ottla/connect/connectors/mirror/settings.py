@@ -65,6 +65,7 @@ def changes_for(
         target: The copy's settings. Empty if it is about to be created.
         is_new: Whether the copy was just created. Otherwise a built-in default never shortens its retention.
         is_exact: Whether the copy has the source's own batches, as after `ottla migrate`, and so gets its size limit.
+            It also returns to a default when the source does, unless that would shorten its retention.
     """
     here, there, changes = values_of(source), values_of(target), {}
     overrides = values_of([entry for entry in target if entry.source is ConfigSource.TOPIC_CONFIG])
@@ -76,6 +77,8 @@ def changes_for(
             is_wanted = overrides.get(name) != value
         elif name not in INHERITED or there.get(name) == value:
             is_wanted = False
+        elif is_exact and name in overrides and name not in RETENTION:
+            is_wanted = True
         else:
             is_wanted = not entry.is_default or (name in there and (is_new or is_stricter(name, there, here)))
         if is_wanted and value is not None:
