@@ -107,7 +107,7 @@ async def list_omissions(source: Admin, report: Report, *, with_acls: bool) -> N
     """Report what the source has and a migration leaves behind, as far as its login may see that."""
     await source.network.refresh([SCHEMAS_TOPIC])
     if source.network.view.errors.get(SCHEMAS_TOPIC) is ErrorCode.TOPIC_AUTHORIZATION_FAILED:
-        report.omit(f"any topics that the source's login may not describe, such as {SCHEMAS_TOPIC}")
+        report.omit(f"any groups and topics that the source's login may not describe, such as {SCHEMAS_TOPIC}")
     try:
         if users := await source.access.users():
             report.omit(f"the passwords of the SCRAM users {some_of(users)}. Set them with `ottla users`")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Collection, Mapping
+from contextlib import suppress
 from typing import Any, Final
 
 import anyio
@@ -17,6 +18,8 @@ from ottla.migrate.topics import apply_accepted, overrides
 CONCURRENT_GROUPS: Final = 16
 RENEWAL_S: Final = 3600.0
 """How often unchanged offsets are committed again, since the target expires those of a group without members."""
+UNUSED: Final = "unused"
+"""The kind of a group that has only settings."""
 HAS_MEMBERS: Final = (ErrorCode.UNKNOWN_MEMBER_ID, ErrorCode.NON_EMPTY_GROUP)
 
 
@@ -28,10 +31,19 @@ class Groups:
     """The groups of a migration. Only offsets of read-only topics are set: after a promotion they are the target's."""
 
     def __init__(
-        self, source: Admin, target: Admin, mirrors: Mirrors, selection: Selection, report: Report, *, is_dry: bool
+        self,
+        source: Admin,
+        target: Admin,
+        mirrors: Mirrors,
+        selection: Selection,
+        report: Report,
+        *,
+        is_dry: bool,
+        source_is_ottla: bool,
     ) -> None:
         self._source, self._target, self._mirrors = source, target, mirrors
         self._selection, self._report, self._is_dry = selection, report, is_dry
+        self._source_is_ottla = source_is_ottla
         self.copied: set[str] = set()
         self.active: set[str] = set()
         """The groups that have members in the target, and keep their offsets there."""
@@ -55,8 +67,12 @@ class Groups:
         self._report.succeed("groups")
         self._report.reconsider("group")
         kinds = dict.fromkeys(queues, "share") | {group.group_id: group.kind.lower() for group in listed}
-        waiting = iter([group for group in sorted(kinds) if self._selection.copies_group(group)])
         existing = {group.group_id for group in listed}
+        # A group may have settings before it exists. Listing those needs DescribeConfigs on the cluster.
+        with suppress(KafkaError):
+            configured = await self._source.configs.list_resources(ResourceType.GROUP) if ends else []
+            kinds = {group: UNUSED for _, group in configured} | kinds
+        waiting = iter([group for group in sorted(kinds) if self._selection.copies_group(group)])
 
         async def work() -> None:
             for group in waiting:
@@ -80,6 +96,9 @@ class Groups:
     async def _sync_group(
         self, group: str, kind: str, ends: Mapping[TopicPartition, int], queues: Collection[str], is_final: bool
     ) -> None:
+        if kind == UNUSED:
+            await self._sync_settings(group, keeps_own=True)
+            return
         offsets: Mapping[TopicPartition, Any] = {}
         write: Callable[[str, Any], Awaitable[None]] = self._target.groups.set_offsets
         if ends and kind == "share":
@@ -105,17 +124,26 @@ class Groups:
     ) -> dict[TopicPartition, int]:
         """Return the start offsets. No request reads or sets the state of the records after them."""
         groups = self._source.groups
-        starts = {at: min(start, ends[at]) for at, start in (await groups.share_offsets(group)).items() if at in ends}
-        for row in await groups.lag(await groups.describe(group)) if is_final and starts else ():
-            done = 0 if row.committed is None or row.lag is None else row.log_end_offset - row.committed - row.lag
-            if done > 0 and row.partition in starts:
+        if not (begun := await groups.share_offsets(group)):
+            # Its settings decide where it starts.
+            await self._sync_settings(group, keeps_own=True)
+        starts = {at: min(start, ends[at]) for at, start in begun.items() if at in ends}
+        needs_lag = starts and (is_final or not self._source_is_ottla)
+        for row in await groups.lag(await groups.describe(group)) if needs_lag else ():
+            if row.partition not in starts or row.committed is None or row.lag is None:
+                continue
+            if row.lag == 0 and not self._source_is_ottla:
+                # Kafka stores a new start offset only with the next acknowledgement.
+                starts[row.partition] = min(row.log_end_offset, ends[row.partition])
+            elif is_final and (done := row.log_end_offset - row.committed - row.lag) > 0:
                 self._report.omit(
                     f"the acknowledgements of share group {group} after offset {row.committed} of {row.partition}, "
-                    f"its oldest unfinished record. Up to {done} finished records will be delivered again"
+                    f"its start offset. Up to {done} finished records will be delivered again"
                 )
         return starts
 
-    async def _sync_settings(self, group: str) -> None:
+    async def _sync_settings(self, group: str, *, keeps_own: bool = False) -> None:
+        """Copy a group's settings. `keeps_own` is for a group that may already run in the target, on other topics."""
         try:
             wanted = overrides(
                 await self._source.configs.describe(ResourceType.GROUP, group), ConfigSource.GROUP_CONFIG
@@ -130,7 +158,11 @@ class Groups:
             if settings:
                 await self._target.configs.alter(ResourceType.GROUP, group, settings, validate_only=self._is_dry)
 
-        if wanted != self._settings.get(group):
+        if keeps_own and wanted:
+            there = await self._target.configs.describe(ResourceType.GROUP, group)
+            own = overrides(there, ConfigSource.GROUP_CONFIG)
+            wanted = {name: value for name, value in wanted.items() if name not in own}
+        if wanted and wanted != self._settings.get(group):
             for text in (await apply_accepted(wanted, alter)).values():
                 self._report.omit(f"group {group}'s setting {text}")
             self._settings[group] = wanted

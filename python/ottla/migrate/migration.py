@@ -30,6 +30,7 @@ ROUND_S: Final = 2.0
 QUIET_S: Final = 2.0
 """How long the source must not grow before a promotion."""
 FORCED_PATIENCE_S: Final = 5.0
+CONCURRENT_COMPARISONS: Final = 8
 BLOCKED_S: Final = 2.0
 """After this time, an open transaction is named. While following, where transactions are normal, it is `PATIENCE_S`."""
 
@@ -112,7 +113,7 @@ class Migration:
         self._source_servers, self._source_is_ottla = source_servers, source_is_ottla
         mirrors = self._mirrors = Mirrors(target.network, source_cluster_id)
         self.topics = Topics(source, target, mirrors, selection, report, is_dry=is_dry)
-        self.groups = Groups(source, target, mirrors, selection, report, is_dry=is_dry)
+        self.groups = Groups(source, target, mirrors, selection, report, is_dry=is_dry, source_is_ottla=source_is_ottla)
         self.access = Access(source, target, mirrors, report, is_dry=is_dry) if with_acls else None
         self.copier = Copier(source.network, mirrors, self._on_loss)
         self.verified: int | None = None
@@ -162,7 +163,8 @@ class Migration:
         self._report_stopped()
         found = self.topics.found.values()
         queues = {group for topic in found if not topic.is_promoted and (group := topic.settings.get(QUEUE_GROUP))}
-        ends = {copy.at: copy.end for copy in self._copies if copy.has_begun} if ends is None else ends
+        if ends is None:
+            ends = {copy.at: copy.end for copy in self._copies if copy.has_begun and not copy.has_diverged}
         await self.groups.sync(ends, queues, is_final=is_final)
         if self.access is not None:
             await self.access.sync()
@@ -238,24 +240,33 @@ class Migration:
         def count(records: int) -> None:
             self.verified = (self.verified or 0) + records
 
+        partitions, compacted = [], dict[str, bool]()
         for name, view in views.items():
             if name not in there or there[name].topic_id != view.topic_id:
                 self._report.fail(f"topic {name}", "it has another id in the target" if name in there else "no copy")
-                continue
-            for at in (TopicPartition(name, index) for index in view.partitions):
+            else:
+                partitions += [TopicPartition(name, index) for index in view.partitions]
+        waiting, networks = iter(partitions), (self._source.network, self._target.network)
+
+        async def work() -> None:
+            for at in waiting:
                 try:
-                    if at.partition not in there[name].partitions:
+                    if at.partition not in there[at.topic].partitions:
                         raise MigrationError("the target lacks this partition")
-                    is_compacted = await self.topics.is_compacted(name)
-                    networks = self._source.network, self._target.network
+                    if at.topic not in compacted:
+                        compacted[at.topic] = await self.topics.is_compacted(at.topic)
                     found, lag = await compare(
-                        *networks, at, is_compacted=is_compacted, end_max=ends.get(at), on_records=count
+                        *networks, at, is_compacted=compacted[at.topic], end_max=ends.get(at), on_records=count
                     )
                     self.uncopied |= {at: lag} if lag else {}
                 except (KafkaError, MigrationError) as error:
                     found = f"it cannot be compared: {error}"
                 if found:
                     self._report.fail(str(at), found)
+
+        async with anyio.create_task_group() as tasks:
+            for _ in range(CONCURRENT_COMPARISONS):
+                tasks.start_soon(work)
         if self.uncopied:
             total = sum(self.uncopied.values())
             self._report.notice(f"the copy lacks the last {total} offsets of {some_of(self.uncopied)}: not compared")

@@ -11,6 +11,7 @@ from collections.abc import Callable, Sequence
 from contextlib import closing
 from itertools import takewhile
 from operator import attrgetter
+from os.path import commonprefix
 from typing import Any, Final, NamedTuple
 
 import anyio
@@ -36,8 +37,11 @@ class _OldRecord(NamedTuple):
     headers: object
 
 
-def _short(value: object) -> str:
+def _short(value: object, other: object = None) -> str:
+    """Abbreviate a value, keeping the place where it begins to differ from `other`."""
     text = repr(value)
+    if len(text) > 60 and (shared := len(commonprefix([text, repr(other)]))) > 40:  # noqa: RUF071
+        text = f"...{text[shared - 20 :]}"
     return text if len(text) <= 60 else f"{text[:57]}..."
 
 
@@ -145,7 +149,8 @@ def _difference(source: Sequence[Any], target: Sequence[Any], *, is_compacted: b
             return f"only the {'source' if offset in there else 'target'} has a record at offset {offset}"
         for name, one, other in zip(FIELDS, _fields(there[offset]), _fields(here[offset]), strict=True):
             if one != other:
-                return f"offset {offset} has the {name} {_short(one)} in the source, and {_short(other)} in the target"
+                texts = _short(one, other), _short(other, one)
+                return f"offset {offset} has the {name} {texts[0]} in the source, and {texts[1]} in the target"
     return None
 
 

@@ -12,7 +12,7 @@ import pytest
 
 from ottla import embedded
 from ottla._native import build_batch
-from ottla.client import EARLIEST, TopicPartition
+from ottla.client import EARLIEST, OffsetAndMetadata, TopicPartition
 from ottla.client.sync import Producer
 from ottla.testing.embedded import EmbeddedBroker
 from tests.kit.buckets import listed, numbered, produce
@@ -127,13 +127,19 @@ def test_a_source_that_starts_on_a_backup_is_recognised_in_the_same_epoch(
     with embedded(tmp_path / "original") as old:
         produce(old.bootstrap_servers, old.create_topic("forked"), numbered(3))
     shutil.copytree(tmp_path / "original", tmp_path / "backup")
+    at = TopicPartition("forked", 0)
     with embedded(tmp_path / "original") as old:
-        write_each(old, "forked", (None, b"lost"))
+        write_each(old, "forked", (None, b"." * 99 + b"lost"))
+        old.admin.groups.set_offsets("forked", {at: OffsetAndMetadata(3)})
         run(old, new)
     with embedded(tmp_path / "backup") as old:
-        write_each(old, "forked", (None, b"other"), (None, b"more"))
+        write_each(old, "forked", (None, b"." * 99 + b"other"), (None, b"more"))
+        old.admin.groups.set_offsets("forked", {at: OffsetAndMetadata(5)})
         assert "forked-0: needs a new copy" in run(old, new, status=1).err
-        assert "forked-0: offset 3 has the value b'other' in the source" in run(old, new, "--verify", status=1).err
+        [error] = run(old, new, "--verify", status=1).json["errors"]
+        assert error.startswith("forked-0: offset 3 has the value ...")
+        assert "other' in the source" in error
+    assert new.admin.offsets.committed("forked")[at].offset == 3  # the group has not read b"lost"
     assert len(new.records("forked")) == 4
 
 

@@ -124,6 +124,19 @@ def test_a_queue_keeps_its_settings_and_its_unfinished_and_delayed_jobs(run: Any
         assert [record.value for record in new.records("jobs")] == [b"0", b"1", b"2", b"3", b"later"]
 
 
+def test_a_share_group_that_has_not_begun_keeps_its_settings(
+    old: EmbeddedBroker, new: EmbeddedBroker, run: Any
+) -> None:
+    reset = "share.auto.offset.reset"
+    produce(old.bootstrap_servers, old.create_topic("waiting"), numbered(3))
+    for group in ("unbegun", "moved"):
+        old.admin.configs.alter(ResourceType.GROUP, group, {reset: "earliest"})
+    new.admin.configs.alter(ResourceType.GROUP, "moved", {reset: "latest"})
+    run(old, new, "--topics", "waiting", "--promote")
+    for group, value in (("unbegun", "earliest"), ("moved", "latest")):
+        assert new.admin.configs.describe(ResourceType.GROUP, group, keys=[reset])[0].value == value
+
+
 @pytest.mark.soak
 def test_a_streams_application_continues_with_its_state(run: Any, tmp_path: Path) -> None:
     text: Any = {"key_serde": serdes.STRING, "value_serde": serdes.STRING}

@@ -118,9 +118,14 @@ class PartitionCopy:
     def stop(self, reason: str) -> None:
         self.error = self.error or reason
 
+    @property
+    def has_diverged(self) -> bool:
+        """Whether an offset may name different records in the two clusters."""
+        return self.error is not None and self.error.startswith(NEEDS_NEW_COPY)
+
     def retry(self) -> None:
         """Try a stopped copy again, since its permission may have been granted, or its batch repaired."""
-        if self.error and not self.error.startswith(NEEDS_NEW_COPY):
+        if self.error and not self.has_diverged:
             self.error, self.is_resumed, self.is_fetched = None, False, False
 
     def diverge(self, reason: str) -> None:
