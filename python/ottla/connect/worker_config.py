@@ -197,9 +197,11 @@ class Worker:
         """Return the settings of a connector's consumer: the worker's `consumer.*`, then `consumer.override.*`.
 
         As in Kafka, a connector does not get the worker's own login, unless it is one of the operator's. The worker's
-        credentials are left out if the connector overrides where they would go.
+        credentials are left out if the connector overrides where they would go. Unlike in Kafka, the default is
+        `read_committed`, because a target cannot take back the records of an aborted transaction.
         """
-        return self._connector_settings(CONSUMER, "consumer.", connector, is_operator)
+        found = self._connector_settings(CONSUMER, "consumer.", connector, is_operator)
+        return {"isolation.level": "read_committed"} | found
 
     def _connector_settings(
         self, table: Table, prefix: str, connector: Mapping[str, str], is_operator: bool

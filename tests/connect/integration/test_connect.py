@@ -51,6 +51,29 @@ def test_a_file_flows_through_a_topic_into_another(servers: str, tmp_path: Path)
     assert lines_of(target) == ["one", "two", "three"]
 
 
+@pytest.mark.slow
+def test_a_sink_skips_aborted_records_unless_it_asks_for_them(servers: str, tmp_path: Path) -> None:
+    with Producer(servers, transactional_id="payments") as producer:
+        producer.init_transactions()
+        producer.begin_transaction()
+        producer.send_and_wait("payments", b"aborted", partition=0)
+        producer.abort_transaction()
+        with producer.transaction():
+            producer.send("payments", b"committed", partition=0)
+    sink = f"connector.class: FileStreamSink, topics: payments, value.converter: {TEXT}"
+    default, everything, config = tmp_path / "default.txt", tmp_path / "all.txt", tmp_path / "payments.yaml"
+    config.write_text(
+        f"""
+        connectors:
+          paid: {{{sink}, file: {default}}}
+          tried: {{{sink}, file: {everything}, consumer.override.isolation.level: read_uncommitted}}
+        """
+    )
+    with alone(servers, tmp_path, config):
+        wait_until(lambda: all("committed" in lines_of(file) for file in (default, everything)), timeout_s=PATIENCE_S)
+    assert (lines_of(default), lines_of(everything)) == (["committed"], ["aborted", "committed"])
+
+
 def test_connectors_survive_a_killed_worker(servers: str, tmp_path: Path) -> None:
     """The next worker resumes from the internal topics, and nothing committed is read again."""
     source = tmp_path / "in.txt"
