@@ -20,6 +20,7 @@ RENEWAL_S: Final = 3600.0
 """How often unchanged offsets are committed again, since the target expires those of a group without members."""
 UNUSED: Final = "unused"
 """The kind of a group that has only settings."""
+DEAD_LETTER_TOPIC: Final = "errors.deadletterqueue.topic.name"
 HAS_MEMBERS: Final = (ErrorCode.UNKNOWN_MEMBER_ID, ErrorCode.NON_EMPTY_GROUP)
 
 
@@ -50,6 +51,8 @@ class Groups:
         self.active_in_source: set[str] = set()
         self._written: dict[str, tuple[Any, float]] = {}
         self._settings: dict[str, Mapping[str, str]] = {}
+        self._planned: set[str] = set()
+        """The topics that a dry run would have copied."""
 
     async def sync(self, ends: Mapping[TopicPartition, int], queues: Collection[str], *, is_final: bool) -> None:
         """Copy every group, and report the errors.
@@ -66,6 +69,7 @@ class Groups:
             return
         self._report.succeed("groups")
         self._report.reconsider("group")
+        self._planned = {at.topic for at in ends} if self._is_dry else set()
         kinds = dict.fromkeys(queues, "share") | {group.group_id: group.kind.lower() for group in listed}
         existing = {group.group_id for group in listed}
         # A group may have settings before it exists. Listing those needs DescribeConfigs on the cluster.
@@ -153,6 +157,9 @@ class Groups:
                 raise
             self._report.omit(f"the settings of group {group}, which the source does not show: {error}")
             return
+
+        if wanted.get(DEAD_LETTER_TOPIC) in self._planned:  # the target accepts the name once the topic exists
+            wanted = {name: text for name, text in wanted.items() if name != DEAD_LETTER_TOPIC}
 
         async def alter(settings: Mapping[str, str]) -> None:
             if settings:

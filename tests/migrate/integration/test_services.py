@@ -112,7 +112,9 @@ def test_a_queue_keeps_its_settings_and_its_unfinished_and_delayed_jobs(run: Any
             worker.commit()
         at = TopicPartition("jobs", 0)
         wait_until(lambda: [row.lag for row in old.admin.groups.lag(old.admin.groups.describe("jobs"))] == [2])
-        assert run(old, new, "--dry-run").json["errors"] == []
+        planned = run(old, new, "--dry-run").json
+        assert (planned["errors"], planned["not_copied"]) == ([], [])
+        assert "there is no topic dlq.idle" in run(old, new, "--dry-run", "--exclude", "dlq.idle").err
         assert (
             "Up to 1 finished records will be delivered again"
             in run(old, new, "--topics", "jobs,idle", "--promote", "--verify").err
