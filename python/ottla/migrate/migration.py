@@ -56,6 +56,8 @@ async def promote_without_source(target: Admin, selection: Selection, report: Re
     topics = [topic for topic in described.topics if selection.names(topic.name)]
     if not topics:
         raise MigrationError("the target has no copy that matches --topics")
+    # Topics of an earlier promotion lose nothing now. A repeated command, which finds no others, reports again.
+    topics = [topic for topic in topics if not topic.is_promoted] or topics
     if len(sources := {topic.source_cluster_id for topic in topics if not topic.is_promoted}) > 1:
         raise MigrationError(f"the target has copies from the clusters {some_of(sources)}: select one's with --topics")
     notes = (await Mirrors(target.network, min(sources)).describe((), notes=True)).notes if sources else ()

@@ -197,8 +197,11 @@ def test_a_forced_promotion_needs_no_source(new: EmbeddedBroker, run: Any, ottla
             said = run(old, new, "--topics", "orphan-2", "--promote", "--force", status=1).err
             assert "orphan-2-0 lacks the offsets 7 to 7" in said
         run(old, new, "--topics", "orphan-1")
-    ran = ottla("migrate", "--to", new.bootstrap_servers, "--topics", "orphan-1", "--promote", "--force")
+    ran = ottla("migrate", "--to", new.bootstrap_servers, "--topics", "orphan-.", "--promote", "--force")
     assert (ran.status, "may be missing in orphan-1-0 from offset 7" in ran.err) == (0, True)
+    assert "orphan-2" not in ran.err  # it was promoted earlier
+    again = ottla("migrate", "--to", new.bootstrap_servers, "--topics", "orphan-1", "--promote", "--force")
+    assert (again.status, "may be missing in orphan-1-0 from offset 7" in again.err) == (0, True)
     assert "Exactly-once processing does not survive" in ran.err
     produce(new.bootstrap_servers, "orphan-1", [b"new"])
 
