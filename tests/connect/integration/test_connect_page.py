@@ -49,5 +49,5 @@ def test_transforms_may_be_nested(tmp_path: Path) -> None:
 @pytest.mark.parametrize("page", ["connect-sinks.md", "migrate.md"])
 def test_the_examples_of_other_pages_are_valid(tmp_path: Path, page: str) -> None:
     examples = re.findall(r"(?s)```yaml\n(.*?)```", (Path(__file__).parents[3] / "docs" / page).read_text())
-    (tmp_path / "all.yaml").write_text("connectors:" + "".join(text.removeprefix("connectors:") for text in examples))
+    (tmp_path / "all.yaml").write_text("connectors:" + "".join(text.partition("connectors:")[2] for text in examples))
     assert ottla(tmp_path, "validate", "all.yaml").count(": valid") == "".join(examples).count("connector.class") > 0
