@@ -310,7 +310,7 @@ class Producer(Client, Generic[K, V]):
                 self.network, topic, partition, headers, timestamp_ms, delay_ms, timeout_ms=timeout_ms
             )
             timestamp_ms = None
-            self._sender.delay_topics.add(topic)
+            self._sender.queue_topics.add(topic)
         if hurries:
             self._open_sender.borrows = True
             self._on_checkpoint()  # the wait for the acknowledgement yields to other tasks
@@ -513,9 +513,10 @@ class Producer(Client, Generic[K, V]):
         elif rejection == "topic":
             await sender.find_topic(topic, timeout_ms=self._max_block_ms or self._request_timeout_ms)
         elif rejection == "partition":
+            if partition is None:
+                return  # the sticky partition is gone with a recreated topic; retries use up its bytes, so it changes
             await sender.refresh([topic])
-            count = self.network.view.partition_count(topic)
-            if partition is None or count is None or not 0 <= partition < count:
+            if not 0 <= partition < (self.network.view.partition_count(topic) or 0):
                 raise KafkaError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, f"{topic}-{partition} does not exist")
         else:
             text = f"a record for {topic} has more than max_request_size={self._max_request_size} bytes"

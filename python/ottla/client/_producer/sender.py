@@ -110,7 +110,7 @@ class Sender:
         """By node id. A transactional producer has none."""
         self._in_flight: set[PendingBatch] = set()
         self._topics: set[str] = set()
-        self.delay_topics: set[str] = set()
+        self.queue_topics: set[str] = set()
         """These are never created automatically: an ordinary topic of that name would swallow the jobs."""
         self._refreshing = False
         self._flushing: set[object] = set()
@@ -229,7 +229,7 @@ class Sender:
         """Fetch a topic's metadata, creating the topic if the broker allows it. Raises `KafkaError`."""
 
         async def once() -> None:
-            await self._network.refresh([topic], auto_create=topic not in self.delay_topics)
+            await self._network.refresh([topic], auto_create=topic not in self.queue_topics)
             if not self._network.view.partition_count(topic):
                 raise self._network.view.error_of(topic)
 
@@ -242,7 +242,7 @@ class Sender:
         """Refresh the leaders of these topics. Raises `KafkaError`."""
         requested = set(topics)
         # Allow auto-creation for topics whose batches have no leader: a replaced broker may no longer have them.
-        creatable = set(self._accumulator.without_leader()) - self.delay_topics
+        creatable = set(self._accumulator.without_leader()) - self.queue_topics
         await self._network.refresh(requested, auto_create=requested <= creatable)
         self._update_leaders(requested)
 
