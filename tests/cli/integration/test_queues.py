@@ -90,6 +90,31 @@ def test_concurrent_creators_complete_one_queue_and_a_topic_can_be_converted(nod
     assert take(node, "early", 1, "accept") == [(None, b"sent before the queue existed", ())]
 
 
+def test_creating_a_queue_again_restores_its_dead_letter_topic(node: EmbeddedBroker) -> None:
+    queues = node.admin.queues
+    queues.create("mended")
+    node.admin.topics.delete(["dlq.mended"])
+    wait_until(lambda: "dlq.mended" not in topics(node, "mended"))
+    assert [queues.create("mended", if_not_exists=True) for _ in range(2)] == [True, False]
+    with Producer(node.bootstrap_servers) as producer:
+        producer.send_and_wait("mended", b"job")
+    take(node, "mended", 1, "reject")
+    assert wait_until(lambda: queues.dead_letters("mended"))[0].value == b"job"
+
+
+def test_a_producer_continues_after_a_queue_is_recreated_with_fewer_partitions(node: EmbeddedBroker) -> None:
+    queues = node.admin.queues
+    queues.create("shrunk", partitions=4)
+    with Producer(node.bootstrap_servers) as producer:
+        while producer.send_and_wait("shrunk", b"old").partition == 0:
+            producer.send_and_wait("shrunk", bytes(20_000))  # the next record goes to another partition
+        queues.delete("shrunk")
+        queues.create("shrunk")
+        with pytest.raises(KafkaError, match="shrunk-4 does not exist"):  # this refreshes the metadata
+            producer.send("shrunk", b"", partition=4)
+        assert producer.send_and_wait("shrunk", b"new").offset == 0
+
+
 def described(ottla: Ottla, node: EmbeddedBroker, queue: str, **expected: int) -> Any:
     """Wait until `describe` shows these figures, and return all."""
     found: dict[str, Any] = {}
@@ -237,6 +262,8 @@ def test_the_documented_acls_are_enough() -> None:
             )
         with Admin(login("creator")) as creator:
             assert creator.queues.create("q")
+            with pytest.raises(AuthorizationError):  # the brokers would write there for it
+                creator.configs.alter(ResourceType.GROUP, "q", {"errors.deadletterqueue.topic.name": "dlq.another"})
         with Admin(login("sender")) as sender, Producer(login("sender")) as producer:
             assert not sender.queues.create("q", if_not_exists=True)
             producer.send("q", b"now")

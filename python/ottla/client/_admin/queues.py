@@ -117,17 +117,21 @@ class QueuesClient:
         is_queue = bool(marks.get(name, {}).get(queues.QUEUE_GROUP))
         if delayed in found and marks[delayed].get(queues.DELAY_TARGET) != name:
             raise KafkaError(ErrorCode.TOPIC_ALREADY_EXISTS, f"the queue {name} needs the name of the topic {delayed}")
+        letters = NewTopic(name=dead, partitions=1, configs=_DEAD_LETTER_CONFIGS)
+        replicas, is_mended = replication_factor, False
+        if name in found:
+            replicas = replicas or len(self._network.view.topics[name].partitions[0].replicas)
+        if is_queue and self._network.view.errors.get(dead) is ErrorCode.UNKNOWN_TOPIC_OR_PARTITION:
+            with suppress(AuthorizationError):  # a sender can do without it
+                is_mended = await self._create_topic(letters, replicas)
         if is_queue and delayed in found:
-            if if_not_exists:
-                return False
+            if if_not_exists or is_mended:
+                return is_mended
             raise KafkaError(ErrorCode.TOPIC_ALREADY_EXISTS, f"the queue {name} already exists")
         if name in found and not (is_queue or convert):
             text = f"{name} is a topic, not a queue: `ottla queues create {name} --convert` makes its records jobs"
             raise KafkaError(ErrorCode.TOPIC_ALREADY_EXISTS, text)
 
-        replicas = replication_factor
-        if name in found:
-            replicas = replicas or len(self._network.view.topics[name].partitions[0].replicas)
         if not is_queue:
             configs = queues.queue_configs(name, max_bytes=max_bytes)
             values = zip(
@@ -136,7 +140,6 @@ class QueuesClient:
             settings = {**_SAFE_GROUP, **{key: None if value is None else str(value) for key, value in values}}
             topic_of_jobs = NewTopic(name=name, partitions=partitions, configs=configs)
             await self._validate(topic_of_jobs, settings, exists=name in found)
-            letters = NewTopic(name=dead, partitions=1, configs=_DEAD_LETTER_CONFIGS)
             if dead in found or not await self._create_topic(letters, replicas):
                 await self._admin.configs.alter(ResourceType.TOPIC, dead, _DEAD_LETTER_CONFIGS)
             # The group comes before its topic, so that no worker can start at the end or discard a job.

@@ -33,6 +33,7 @@ from ottla.broker.security.core.authorization import (
     unchanged,
     whole,
 )
+from ottla.broker.security.core.config_rules import configs
 from ottla.broker.security.core.mirror_rules import MIRROR_RULES
 from ottla.broker.security.core.rejections import rejected_entries
 from ottla.errors import ErrorCode
@@ -335,35 +336,6 @@ def add_partitions_to_txn(context: AuthorizationContext, request: Any) -> Verdic
             code = ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
         results += context.reject_entries("results_by_topic_v3_and_below", [topic], code)
     return respond(replace(context.nothing(), results_by_topic_v3_and_below=tuple(results)))
-
-
-_CONFIGURED: Final = {2: TOPIC, 4: CLUSTER, 8: CLUSTER, 16: CLUSTER, 32: GROUP}
-"""ACL resource types by config resource type. Brokers, broker loggers and client metrics belong to the cluster."""
-
-
-def configs(operation: Operation, into: str) -> Rule:
-    """Return a rule that requires `operation` on each resource whose configuration is read or changed."""
-
-    def check(context: AuthorizationContext, request: Any) -> Verdict:
-        kept: list[Any] = []
-        rejections: list[Any] = []
-        for resource in request.resources:
-            kind = _CONFIGURED.get(resource.resource_type)
-            name = CLUSTER_NAME if kind is CLUSTER else resource.resource_name
-            if kind is None or context.allows(operation, kind, name):
-                kept.append(resource)
-            else:
-                rejections += context.reject_entries(into, [resource], ERROR_OF[kind])
-        if not rejections:
-            return Verdict(request)
-
-        def finish(response: Any) -> Any:
-            response = context.nothing() if response is None else response
-            return replace(response, **{into: (*getattr(response, into), *rejections)})
-
-        return Verdict(replace(request, resources=tuple(kept)) if kept else None, finish)
-
-    return check
 
 
 def subscribed(rule: Rule) -> Rule:
