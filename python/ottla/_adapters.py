@@ -15,7 +15,7 @@ from ottla._common.queues import DELAY_MS_MAX, DELAY_SUFFIX, dead_letter_topic, 
 from ottla._common.topics import is_valid_name
 from ottla.client import Admin, ConsumerRecord, Producer, SecuritySettings
 from ottla.client.lowlevel import block, submit
-from ottla.errors import KafkaError
+from ottla.errors import ErrorCode, KafkaError
 
 T = TypeVar("T")
 Pairs = Sequence[tuple[str, bytes]]
@@ -117,6 +117,7 @@ class Sender:
     async def ensure(self, queue: str) -> None:
         """Create a queue unless it exists. Raises `KafkaError`, also if a plain topic has its name."""
         if not self.knows(queue):
+            self.producer._open_sender.queue_topics.add(queue)
             # `create` also reads the settings, and a sender without that permission would log a denial each time.
             if not (queue in self._trusted_until_s and await self.exists(queue)):
                 await self.admin.queues.create(queue, if_not_exists=True)
@@ -125,15 +126,30 @@ class Sender:
     async def send(self, queue: str, value: bytes, headers: Pairs = (), delay_ms: int = 0) -> None:
         """Send a job with any delay, and return when it is durable. Call it on the client thread."""
         await self.ensure(queue)
-        await self._send(queue, value, headers, delay_ms)
+        if not await self._send(queue, value, headers, delay_ms, may_be_deleted=True):
+            await self._send_again(queue, value, headers, delay_ms)
 
     def send_blocking(self, queue: str, value: bytes, headers: Pairs = (), delay_ms: int = 0) -> None:
         """Like `send`, from any other thread."""
         if not self.knows(queue):
             wait(self.ensure, queue)
-        block(self._send(queue, value, headers, delay_ms))
+        if not block(self._send(queue, value, headers, delay_ms, may_be_deleted=True)):
+            wait(self._send_again, queue, value, headers, delay_ms)
 
-    async def _send(self, queue: str, value: bytes, headers: Pairs, delay_ms: int) -> None:
+    async def _send_again(self, queue: str, value: bytes, headers: Pairs, delay_ms: int) -> None:
+        self.evict(queue)
+        await self.ensure(queue)
+        await self._send(queue, value, headers, delay_ms, may_be_deleted=False)
+
+    async def _send(self, queue: str, value: bytes, headers: Pairs, delay_ms: int, *, may_be_deleted: bool) -> bool:
+        """Send a job. With `may_be_deleted`, return False instead of raising if its topic does not exist."""
         if delay_ms > DELAY_MS_MAX:
             headers, delay_ms = [*headers, (REST_HEADER, b"%d" % (delay_ms - DELAY_MS_MAX))], DELAY_MS_MAX
-        await self.producer.send_and_wait(queue, value, headers=headers, delay_ms=delay_ms)
+        try:
+            await self.producer.send_and_wait(queue, value, headers=headers, delay_ms=delay_ms)
+        except KafkaError:
+            error = self.producer.network.view.errors.get(delay_topic(queue) if delay_ms else queue)
+            if may_be_deleted and error is ErrorCode.UNKNOWN_TOPIC_OR_PARTITION:
+                return False
+            raise
+        return True

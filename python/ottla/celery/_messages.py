@@ -75,6 +75,8 @@ def envelope_of(record: ConsumerRecord[Any, Any]) -> Envelope:
         and isinstance(envelope.expires_s, float | int | None)
     ):
         raise ValueError(f"its header {HEADER!r} has a field of the wrong type")
+    if envelope.is_task and not record.value:
+        raise ValueError("it is a task without a body")
     return envelope
 
 

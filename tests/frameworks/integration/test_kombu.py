@@ -16,6 +16,7 @@ from kombu.exceptions import OperationalError
 
 import ottla
 import ottla.celery
+from ottla._adapters import Sender, wait
 from ottla._common.queues import dead_letter_topic
 from ottla.client import NewTopic
 from ottla.client.sync import Admin, Producer
@@ -73,11 +74,12 @@ def test_rejected_and_foreign_records_become_dead_letters(
     with Producer(broker.bootstrap_servers) as producer:
         for headers in [], [("kombu", b"[]")]:
             producer.send("rejects", b"?", headers=headers)
+    connection.Producer().publish(b"", routing_key="rejects", content_type="application/json", headers={"task": "t"})
     connection.Producer().publish("last", routing_key="rejects")
     first, last = receive(connection, queue, 2)
     first.reject()
     last.ack()
-    wait_until(lambda: admin.queues.describe("rejects").dead == 3)
+    wait_until(lambda: admin.queues.describe("rejects").dead == 4)
     assert admin.topics.describe([dead_letter_topic("rejects")])
 
 
@@ -189,6 +191,23 @@ def test_a_sender_creates_a_deleted_queue_again(
     for text in "second", "third":
         connection.Producer().publish(text, routing_key="deleted")
     assert [message.payload for message in receive(connection, Queue("deleted"), 2)] == ["second", "third"]
+
+
+@pytest.mark.parametrize("delay_ms", [0, 1])
+def test_a_sender_that_trusts_a_deleted_queue_leaves_no_plain_topic(
+    broker: EmbeddedBroker, admin: Admin, delay_ms: int
+) -> None:
+    queue, sender = f"trusted-{delay_ms}", Sender(broker.bootstrap_servers, {"delivery_timeout_ms": 2000})
+    admin.queues.create(queue)
+    sender.start()
+    try:
+        sender.send_blocking(queue, b"first", delay_ms=delay_ms)
+        admin.queues.delete(queue)
+        sender.send_blocking(queue, b"second", delay_ms=delay_ms)
+    finally:
+        wait(sender.close)
+    assert queue in admin.queues.list_queues()
+    broker.assert_records(queue, ["second"])
 
 
 def test_any_of_several_servers_will_do(broker: EmbeddedBroker) -> None:
