@@ -99,15 +99,16 @@ def test_every_partition_gets_its_turn_although_each_job_is_committed(cluster: E
     assert {number // 20 for number in numbers} == set(range(6))
 
 
-def test_acknowledgements_count_where_renewal_is_disabled(cluster: EmbeddedCluster) -> None:
+def test_acknowledgements_count_where_renewal_is_disabled(
+    cluster: EmbeddedCluster, caplog: pytest.LogCaptureFixture
+) -> None:
     queue = queue_of(cluster, partitions=1, jobs=3, record_lock_duration_ms="5000", renew_acknowledge_enable="false")
     with closing(worker(cluster, queue, **BATCHES)) as consumer:
         next_job(consumer)
         next_job(consumer)
         with pytest.raises(KafkaError, match="INVALID_RECORD_STATE"):
             consumer.renew()
-        sent = consumer.statistics().requests["SHARE_ACKNOWLEDGE"].count
-        wait_until(lambda: consumer.statistics().requests["SHARE_ACKNOWLEDGE"].count >= sent + 2)
+        wait_until(lambda: "at offset 2 was not renewed" in caplog.text)
         assert deliveries(consumer, 1) == {2: 1}
     with closing(worker(cluster, queue)) as other:
         assert other.poll(500) == []

@@ -227,7 +227,8 @@ def test_a_streams_group_is_drawn_from_what_its_coordinator_knows(
 def test_a_share_group_shows_its_lag(console: httpx.Client, servers: str) -> None:
     with Admin(servers) as admin:
         admin.groups.set_share_offsets("workers", {TopicPartition("orders", 0): 50})
-    wait_until(lambda: "Group workers is 10 records" in get(console, "/groups/workers").text, timeout_s=90, pause_s=0.3)
+    expected = "Group workers has 10 waiting records"
+    wait_until(lambda: expected in get(console, "/groups/workers").text, timeout_s=90, pause_s=0.3)
 
 
 def test_top_in_a_pipe_and_on_a_terminal(servers: str) -> None:

@@ -355,7 +355,8 @@ def test_the_loss_of_one_partition_is_accepted_and_its_old_copy_becomes_a_stray(
         with Wire(broker.port) as wire:
             assert (wire.values(lost), wire.values(kept)) == ([b"new"], [kept.encode()])
         assert f"stray_partitions log_dir={disks.dirs['b']} count=1" in disks.log()
-        (found,) = json.loads(ottla("why", "cluster", "--json", "--watch", 0, "-b", broker.bootstrap_servers))
+        findings = json.loads(ottla("why", "cluster", "--json", "--watch", 0, "-b", broker.bootstrap_servers))
+        (found,) = [each for each in findings if "nearly full" not in each["what"]]  # the host's disk may be
         assert found["what"].startswith(f"Log directory {disks.dirs['b']} of broker 1 has 1 stray partition with ")
         before = set(disks.dirs["b"].glob("*-0*"))
         subprocess.run(["sh", "-c", found["command"]], check=True)
