@@ -241,7 +241,8 @@ impl<H> Accumulator<H> {
     /// Returns the sticky partition for a record without a key.
     fn stick(&mut self, index: usize, size_bytes: usize) -> usize {
         let topic = &mut self.topics[index];
-        if topic.sticky_bytes >= self.options.batch_bytes_max.min(STICKY_BYTES_MAX) {
+        let is_gone = topic.sticky >= topic.partition_count; // a recreated topic may have fewer partitions
+        if is_gone || topic.sticky_bytes >= self.options.batch_bytes_max.min(STICKY_BYTES_MAX) {
             // xorshift64
             self.chance ^= self.chance << 13;
             self.chance ^= self.chance >> 7;

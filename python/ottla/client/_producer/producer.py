@@ -513,10 +513,8 @@ class Producer(Client, Generic[K, V]):
         elif rejection == "topic":
             await sender.find_topic(topic, timeout_ms=self._max_block_ms or self._request_timeout_ms)
         elif rejection == "partition":
-            if partition is None:
-                return  # the sticky partition is gone with a recreated topic; retries use up its bytes, so it changes
             await sender.refresh([topic])
-            if not 0 <= partition < (self.network.view.partition_count(topic) or 0):
+            if partition is None or not 0 <= partition < (self.network.view.partition_count(topic) or 0):
                 raise KafkaError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, f"{topic}-{partition} does not exist")
         else:
             text = f"a record for {topic} has more than max_request_size={self._max_request_size} bytes"
