@@ -18,7 +18,7 @@ Header = tuple[str, bytes | None]
 
 
 class Origin(NamedTuple):
-    """What a dead letter says about its original record. Whoever can write to its topic can forge all of it."""
+    """What a dead letter says about its original record. Any producer of its topic can forge all of it."""
 
     topic: str
     partition: int | None

@@ -92,14 +92,14 @@ def test_concurrent_creators_complete_one_queue_and_a_topic_can_be_converted(nod
 
 def test_creating_a_queue_again_restores_its_dead_letter_topic(node: EmbeddedBroker) -> None:
     queues = node.admin.queues
-    queues.create("mended")
-    node.admin.topics.delete(["dlq.mended"])
-    wait_until(lambda: "dlq.mended" not in topics(node, "mended"))
-    assert [queues.create("mended", if_not_exists=True) for _ in range(2)] == [True, False]
+    queues.create("repaired")
+    node.admin.topics.delete(["dlq.repaired"])
+    wait_until(lambda: "dlq.repaired" not in topics(node, "repaired"))
+    assert [queues.create("repaired", if_not_exists=True) for _ in range(2)] == [True, False]
     with Producer(node.bootstrap_servers) as producer:
-        producer.send_and_wait("mended", b"job")
-    take(node, "mended", 1, "reject")
-    assert wait_until(lambda: queues.dead_letters("mended"))[0].value == b"job"
+        producer.send_and_wait("repaired", b"job")
+    take(node, "repaired", 1, "reject")
+    assert wait_until(lambda: queues.dead_letters("repaired"))[0].value == b"job"
 
 
 def test_a_producer_continues_after_a_queue_is_recreated_with_fewer_partitions(node: EmbeddedBroker) -> None:

@@ -90,7 +90,7 @@ def changed_queue_settings(topic: str, after: Mapping[str, str], overrides_of: O
     before = overrides_of(topic)
     _check_not_internal(topic, after)
     if delay_target(before) != delay_target(after):
-        # Whoever wrote the topic's records was not checked for Write on the queue.
+        # The topic's producers were not checked for Write on the queue.
         raise InvalidConfig(f"{DELAY_TARGET} is set when a topic is created, and cannot be changed.")
     if not queue_group(after) and has_delay_topic(topic, overrides_of):
         raise InvalidConfig(f"{QUEUE_GROUP} cannot be removed while {topic}{DELAY_SUFFIX} exists: delete that first.")

@@ -118,15 +118,15 @@ class QueuesClient:
         if delayed in found and marks[delayed].get(queues.DELAY_TARGET) != name:
             raise KafkaError(ErrorCode.TOPIC_ALREADY_EXISTS, f"the queue {name} needs the name of the topic {delayed}")
         letters = NewTopic(name=dead, partitions=1, configs=_DEAD_LETTER_CONFIGS)
-        replicas, is_mended = replication_factor, False
+        replicas, is_repaired = replication_factor, False
         if name in found:
             replicas = replicas or len(self._network.view.topics[name].partitions[0].replicas)
         if is_queue and self._network.view.errors.get(dead) is ErrorCode.UNKNOWN_TOPIC_OR_PARTITION:
             with suppress(AuthorizationError):  # a sender can do without it
-                is_mended = await self._create_topic(letters, replicas)
+                is_repaired = await self._create_topic(letters, replicas)
         if is_queue and delayed in found:
-            if if_not_exists or is_mended:
-                return is_mended
+            if if_not_exists or is_repaired:
+                return is_repaired
             raise KafkaError(ErrorCode.TOPIC_ALREADY_EXISTS, f"the queue {name} already exists")
         if name in found and not (is_queue or convert):
             text = f"{name} is a topic, not a queue: `ottla queues create {name} --convert` makes its records jobs"

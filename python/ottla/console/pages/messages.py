@@ -191,7 +191,7 @@ async def _return_to_origin(site: Site, request: Request, letter: ConsumerRecord
         raise PageError(409, "This record has never been in a topic. Use Replay on the page of its connector.")
     topic = await topic_named(site, origin.topic[:300])
     name, headers = topic.view.name, origin.headers
-    if topic.view.is_internal or is_service_topic(name):  # whoever wrote the letter has chosen this name
+    if topic.view.is_internal or is_service_topic(name):  # the producer of the letter has chosen this name
         raise PageError(403, f"The letter names the internal topic {name} as its origin.")
     if headers is not None and letter.topic == dead_letter_topic(name):
         async with site.request_slot():
