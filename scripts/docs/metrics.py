@@ -15,7 +15,7 @@ from scripts.docs.pages import ROOT
 
 
 def _scrape() -> str:
-    """Use a topic and a group first, so that their metrics have samples with labels."""
+    """Use a topic, a group and a queue first, so that their metrics have samples with labels."""
     with socket.create_server(("127.0.0.1", 0)) as reserved:
         port = reserved.getsockname()[1]
     with tempfile.TemporaryDirectory() as bucket:
@@ -26,6 +26,7 @@ def _scrape() -> str:
             "ottla.topic.storage.default": "diskless",
         }
         with ottla.embedded(settings=settings) as broker:
+            broker.admin.queues.create("jobs")
             with Producer(broker.bootstrap_servers) as producer:
                 producer.send_many([b"read", b"unread"], topic="sample")
             with Consumer(broker.bootstrap_servers, group_id="sample", auto_offset_reset="earliest") as consumer:
@@ -38,7 +39,7 @@ def pages() -> Pages:
     text = _scrape()
     families = sorted(re.findall(r"^# HELP (\S+) (.*)\n# TYPE \S+ (\w+)", text, re.MULTILINE))
     source = "".join(path.read_text() for path in (ROOT / "python/ottla/broker").rglob("*.py"))
-    if missing := set(re.findall(r'Family\(\s*"(\w+)"', source)) - {name for name, _, _ in families}:
+    if missing := set(re.findall(r'[Ff]amily\(\s*"(\w+)"', source)) - {name for name, _, _ in families}:
         raise ValueError(f"the sample broker does not serve these metrics: {sorted(missing)}")
     labels: defaultdict[str, dict[str, None]] = defaultdict(dict)
     for name, pairs in re.findall(r"^(\w+)\{(.*)\}", text, re.MULTILINE):

@@ -11,7 +11,7 @@ from ottla.broker.observability.metrics import Family
 
 
 def mirror_families(image: MetadataImage, node_id: int, wall_ms: int) -> list[Family]:
-    """Return the families that have samples. A lag without a recent report has none, so it cannot be taken for 0."""
+    """Return the metrics of copies. A lag without a recent report has no sample, so it cannot be taken for 0."""
     lag = Family("ottla_mirror_lag_offsets", "gauge", "Offsets of the source that a read-only partition lacks.")
     age = Family("ottla_mirror_report_age_seconds", "gauge", "Time since `ottla migrate` last heard from the source.")
     stalled = 0
@@ -28,4 +28,4 @@ def mirror_families(image: MetadataImage, node_id: int, wall_ms: int) -> list[Fa
             stalled += offsets is None or bool(error)
     about = "Read-only partitions led here whose copy has an error, or no recent report."
     total = Family("ottla_mirror_stalled_partitions", "gauge", about).add(stalled)
-    return [family for family in (lag, age, total) if family.samples]
+    return [lag, age, total]
