@@ -92,7 +92,7 @@ class MirrorWorld(logging.Handler):
         self.directory, self._end, self._is_verbose = directory, end, is_verbose
         self.digest = hashlib.sha256()
         self.loop = Loop(random, self.fail)
-        self.network = Network(self.loop, lambda *event: self.digest.update(event[2]))
+        self.network = Network(self.loop, self._on_bytes)
         self.judge = Judge(self.expect)
         snapshots = {"metadata.log.max.record.bytes.between.snapshots": random.choice(("1000", "1000000"))}
         self.source = Cluster(self, range(1, random.choice((2, 2, 3))), SOURCE_SETTINGS, self.judge.on_source_step)
@@ -116,6 +116,10 @@ class MirrorWorld(logging.Handler):
         logger = logging.getLogger("ottla")
         logger.handlers, logger.propagate = [self], False
         logger.setLevel(logging.INFO if is_verbose else logging.ERROR)
+
+    def _on_bytes(self, sender: str, receiver: str, data: bytes) -> None:
+        """Hash only the size, because DescribeLogDirs responses have the host's path and free space."""
+        self.digest.update(f"{sender} {receiver} {len(data)}".encode())
 
     def emit(self, record: logging.LogRecord) -> None:
         line = TextFormatter().format(record).partition(" ")[2]
