@@ -170,7 +170,7 @@ async def compare(
         target: The same for the copy.
         at: The partition.
         is_compacted: Compare each key's latest value, and the records that both sides still have.
-        end_max: The offset from which the target has records of its own.
+        end_max: The offset from which the target has records that were not copied.
         on_records: Receives the counts of compared records.
 
     Returns:
