@@ -188,7 +188,7 @@ def test_a_dead_letter_topic_is_created_only_with_create(
     broker: EmbeddedBroker, caplog: pytest.LogCaptureFixture
 ) -> None:
     with Wire(broker.port) as wire, sync.Admin(broker.bootstrap_servers) as admin:
-        admin.access.create_acls([allowed("dlq.jobs", Operation.READ)])
+        admin.access.create_acls([allowed("dlq.jobs", each) for each in (Operation.READ, Operation.WRITE)])
         wire.create("jobs")
         configure(wire, "workers", share_auto_offset_reset="earliest", errors_deadletterqueue_topic_name="dlq.jobs")
         wire.produce("jobs", b"job")
