@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import threading
 import time
 from collections.abc import Iterator
 from contextlib import closing, suppress
@@ -155,6 +156,26 @@ def test_a_new_worker_acquires_no_surplus_when_jobs_arrive_at_all_brokers(cluste
         seen = deliveries(first, 1)
     with closing(worker(cluster, queue)) as other:
         assert seen | deliveries(other, 2) == {0: 1, 1: 1, 2: 1}
+
+
+def test_a_short_poll_that_an_earlier_fetch_satisfies_acquires_no_surplus(
+    cluster: EmbeddedCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("ottla.client._consumer.share_reader.SHORT_POLL_S", 30.0)  # every poll is short
+    queue = queue_of(cluster, partitions=1, jobs=0)
+    with (
+        closing(worker(cluster, queue, fetch_max_wait_ms=20_000)) as first,
+        Producer(cluster.bootstrap_servers, linger_ms=60_000) as producer,
+    ):
+        wait_until(first.assignment)
+        assert first.poll(200, max_records=1) == []  # its fetch stays in flight
+        for number in range(2):
+            producer.send(queue, b"%d" % number)
+        (flushing := threading.Timer(0.1, producer.flush)).start()
+        seen = deliveries(first, 1)
+        flushing.join()
+    with closing(worker(cluster, queue)) as other:
+        assert seen | deliveries(other, 1) == {0: 1, 1: 1}
 
 
 def test_batch_mode_fetches_in_bulk(cluster: EmbeddedCluster) -> None:

@@ -466,7 +466,7 @@ class ShareReader:
                 error = failure if error is None or error.retriable else error
             elif data.acquired_records:
                 self.buffer.add(session.add(place, topic, data.acquired_records, now_s), data.records or b"")
-                leader.has_records = True
+                leader.has_records, self._short_poll = True, None  # an earlier fetch may have satisfied it
                 if topic not in self._membership.topics or self._member.is_stalled:
                     self.buffer.release_except(() if self._member.is_stalled else self._membership.topics, now_s)
         if error is not None:
