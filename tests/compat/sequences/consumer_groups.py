@@ -95,7 +95,8 @@ class World:
             ]
             for m in found.members
         ]
-        epochs = [found.group_epoch, found.assignment_epoch]
+        # For a group without members, Ottla follows Kafka 4.4: both epochs are equal. In 4.3.1 the second one lags.
+        epochs = [found.group_epoch, found.assignment_epoch if members else None]
         return [found.error_code.name, found.group_state, epochs, found.assignor_name, sorted(members)]
 
     def commit(self, member: int, epoch: int, version: int) -> Answer:
