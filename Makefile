@@ -30,6 +30,7 @@ PROFILE ?= quick
 SOAK_SECONDS ?= 300
 SEEDS ?= 10
 SIMULATION_SEEDS ?= 200
+SIMULATION_TESTS ?= seeds
 FUZZ_SECONDS ?= 300
 PYTEST_ARGS ?=
 TEST_WORKERS ?= 4
@@ -89,7 +90,7 @@ test-simulation: $(NATIVE) $(TEST_DEPS)
 
 simulation: $(NATIVE) $(TEST_DEPS)
 	@$(MAKE) --no-print-directory test-simulation SEEDS=$(SIMULATION_SEEDS)
-	nice -n 19 $(BIN)/python -m pytest -m seeds tests/simulation
+	nice -n 19 $(BIN)/python -m pytest -m "$(SIMULATION_TESTS)" tests/simulation
 
 # PYTEST_ARGS may select tests of one kind only: pytest then exits with 5 (no tests) for the other.
 MAY_BE_NONE := $(if $(PYTEST_ARGS),|| [ $$? -eq 5 ])

@@ -1,6 +1,7 @@
 """The simulation of a whole cluster can be trusted: it repeats itself, and it notices known bugs.
 
 `make test` runs a few seeds, `make simulation` 200 and the search for the known bugs, and `make soak` more.
+CI leaves out the long searches, which are marked both `seeds` and `soak`.
 """
 
 from __future__ import annotations
@@ -41,6 +42,7 @@ def test_a_seed_gives_the_same_run_alone_and_among_others() -> None:
         "forgotten_epoch_check",
     ],
 )
+@pytest.mark.soak
 def test_a_known_bug_is_caught_and_its_seed_named(bug: str) -> None:
     condition = ["--condition", "crashed_eligible_replica"] * (bug == "forgotten_epoch_check")  # too rare by chance
     seed, found = -1, "no progress"
@@ -93,6 +95,7 @@ def test_a_cluster_on_a_faulty_object_store_loses_nothing(storage: str) -> None:
     "bug",
     ["no_question", "question_beside_put", "list_before_fence", "manifest_without_if_match", "seal_at_next_number"],
 )
+@pytest.mark.soak
 def test_a_shortcut_in_the_fencing_of_diskless_leaders_loses_records(bug: str) -> None:
     options = "--storage", "diskless", "--condition", "deposed_leader", "--until-failure"
     # An idempotent producer can be the first to notice that its acknowledged batch is gone.
@@ -112,6 +115,7 @@ def test_a_shortcut_in_the_fencing_of_diskless_leaders_loses_records(bug: str) -
         ("tiering_ends_without_recall", 3, "has lost"),
     ],
 )
+@pytest.mark.soak
 def test_a_bug_where_two_histories_meet_is_caught(bug: str, first_seed: int, symptom: str) -> None:
     """A bug can also show in other ways, such as a rejected marker, so the search goes on after those."""
     for seed in range(first_seed, first_seed + 30):

@@ -39,6 +39,7 @@ def test_a_migration_repeats_itself() -> None:
         ("gaps_file_omitted", "is corrupt|lost some in a restart"),
     ],
 )
+@pytest.mark.soak
 def test_a_planted_bug_is_caught(bug: str, symptom: str) -> None:
     found = simulate(0, "--count", "20", "--mirroring", "--bug", bug, "--until-failure").stdout
     assert re.search(f"AssertionError: .*({symptom})", found), found

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import re
 
+import pytest
+
 from tests.kit.plugin import SINK_EXAMPLE
 from tests.kit.ports import free_port
 from tests.wheel.environment import ROOT, Environment
@@ -26,6 +28,7 @@ def test_the_asyncio_example_prints_its_record(installed: Environment) -> None:
     assert installed.run("python -W error example.py") == "0 b'hello from Python'\n"
 
 
+@pytest.mark.oldest_and_newest
 def test_a_custom_sink_can_run_the_contract(installed: Environment) -> None:
     installed.install("connect", "pytest>=8")
     installed.write("test_my_sink.py", SINK_EXAMPLE)
