@@ -13,7 +13,7 @@ from typing import Any, Final, TypeVar
 
 from ottla._common.queues import DELAY_MS_MAX, DELAY_SUFFIX, dead_letter_topic, delay_topic
 from ottla._common.topics import is_valid_name
-from ottla.client import Admin, ConsumerRecord, Producer, SecuritySettings
+from ottla.client import Admin, ConnectionLost, ConsumerRecord, Producer, SecuritySettings
 from ottla.client.lowlevel import block, submit
 from ottla.errors import ErrorCode, KafkaError
 
@@ -26,6 +26,8 @@ DELIVERY_TIMEOUT_MS: Final = 20_000
 """Long enough for a failover. A web request usually waits for the send, so the producer's two minutes are too long."""
 RECHECK_S: Final = 60.0
 """How long a sender trusts that a queue still exists."""
+RETRY_S: Final = 10.0
+"""How long a worker waits before it tries a queue again that has failed, for example for lack of a permission."""
 NAME_MAX: Final = 200
 """Leaves space for the prefixes and suffixes of a queue's other topics."""
 PREFIX_MAX: Final = 64
@@ -61,6 +63,11 @@ def rest_ms(record: ConsumerRecord[Any, Any], due_s: float | None) -> int:
     """Return for how long a job that has arrived must be delayed again. Usually that is 0."""
     rest = dict(record.headers).get(REST_HEADER) or b""
     return min(int(rest), ms_until(due_s)) if rest.isdigit() and len(rest) < 20 else 0
+
+
+def is_outage(error: KafkaError) -> bool:
+    """Whether an error can end without any action of an administrator."""
+    return error.retriable or isinstance(error, ConnectionLost)
 
 
 def wait(function: Callable[..., Awaitable[T]], *args: object, timeout_s: float | None = None) -> T:

@@ -18,6 +18,8 @@ from ottla.celery._cluster import Cluster, is_private
 from ottla.celery._exchanges import EXCHANGE_TYPES, Binding
 from ottla.celery._messages import Envelope, Received
 from ottla.celery._queues import PrivateQueue, SharedQueue
+from ottla.celery._workers import log
+from ottla.client import ConsumerRecord
 from ottla.client.lowlevel import Event, block
 
 READ_AHEAD: Final = 32
@@ -202,7 +204,8 @@ class Channel(base.StdChannel):  # type: ignore[misc]
     def _source(self, queue: str) -> Source:
         cluster = self._cluster
         if (source := cluster.private.get(queue) or self._shared.get(queue)) is None:
-            source = SharedQueue(cluster.sender, cluster.topic_of(queue), self._on_arrival)
+            retries = self.connection.is_running_worker
+            source = SharedQueue(cluster.sender, cluster.topic_of(queue), self._on_arrival, retries)
             self._wait(source.start)
             self._shared[queue] = source
         return source
@@ -272,9 +275,24 @@ class Channel(base.StdChannel):  # type: ignore[misc]
             if (no_ack or not is_full) and (one := source.take()) is not None:
                 if (subscription := self._subscriptions.pop(tag, None)) is not None:
                     self._subscriptions[tag] = subscription
-                callback(self._message(source, one, no_ack))
+                self._deliver(callback, self._message(source, one, no_ack), one.record)
                 return True
         return False
+
+    def _deliver(
+        self, callback: Callable[[base.Message], object], message: base.Message, record: ConsumerRecord[Any, Any]
+    ) -> None:
+        """A message for which a worker raises spends an attempt. Handing it back would end the next worker too."""
+        connection = self.connection
+        try:
+            callback(message)
+        except Exception as error:
+            if isinstance(error, connection.connection_errors) or not connection.is_running_worker():
+                raise
+            log.exception("%s-%d, offset %d could not be handled", record.topic, record.partition, record.offset)
+            if (held := self._unacknowledged.pop(message.delivery_tag, None)) is not None:
+                held[0].fail(held[1])
+                self._on_capacity()
 
     def _check(self, source: Source) -> None:
         if source.error is not None:

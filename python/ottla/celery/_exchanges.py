@@ -6,7 +6,6 @@
 from __future__ import annotations
 
 import json
-import logging
 import math
 import time
 from collections.abc import Awaitable, Callable
@@ -14,11 +13,11 @@ from typing import Any, Final, NamedTuple
 
 import anyio
 
-from ottla._adapters import Sender, topic_name
+from ottla._adapters import RETRY_S, Sender, is_outage, topic_name
+from ottla.celery._workers import log
 from ottla.client import Consumer, ConsumerRecord, NewTopic, TopicPartition
 from ottla.client.lowlevel import Event, Tasks, ensure_service_topic
-
-log = logging.getLogger("ottla.celery")
+from ottla.errors import KafkaError
 
 EXCHANGE_TYPES: Final = frozenset({"direct", "fanout", "topic"})
 EXCHANGE_TOPIC: Final = {"retention.ms": "600000", "segment.ms": "600000", "max.message.bytes": str(16 << 20)}
@@ -64,7 +63,11 @@ def private_route(exchange: str) -> Binding:
 class Tail:
     """Reads a topic of one partition in the background."""
 
-    def __init__(self, sender: Sender, topic: str, on_error: Callable[[Exception], None]) -> None:
+    def __init__(
+        self, sender: Sender, topic: str, on_error: Callable[[Exception], None], retries: Callable[[], bool]
+    ) -> None:
+        """While `retries` returns True, an error such as a missing permission is only logged."""
+        self._retries = retries
         self._consumer: Consumer[Any, Any] = Consumer(
             sender.servers,
             auto_offset_reset="earliest",
@@ -90,7 +93,15 @@ class Tail:
 
     async def _read(self, on_record: Callable[[ConsumerRecord[Any, Any]], Awaitable[None]]) -> None:
         while True:
-            for record in await self._consumer.poll(IDLE_FETCH_MS):
+            try:
+                records = await self._consumer.poll(IDLE_FETCH_MS)
+            except KafkaError as error:
+                if is_outage(error) or not self._retries():
+                    raise
+                log.error("%s cannot be read, and is tried again in %d s: %s", self._at.topic, RETRY_S, error)
+                await anyio.sleep(RETRY_S)
+                continue
+            for record in records:
                 await on_record(record)
             self._next_offset = self._consumer.position(self._at) or 0
             self._advanced.set()
@@ -156,7 +167,8 @@ class Exchanges:
             if self._failed:
                 await self.close()
             if self._tail is None:
-                tail = Tail(self._sender, await self._ensure(self._topic, BINDINGS_TOPIC), self._on_error)
+                topic = await self._ensure(self._topic, BINDINGS_TOPIC)
+                tail = Tail(self._sender, topic, self._on_error, retries=lambda: False)
                 await tail.start(self._on_record, at_end=False)
                 self._tail, self._failed = tail, False
         await self._tail.catch_up(self._sender.timeout_s)

@@ -13,9 +13,10 @@ from typing import Any, Final
 
 import anyio
 
-from ottla._adapters import NO_LIMIT_MS, Sender, rest_ms
-from ottla.celery._exchanges import Binding, Exchanges, Tail, log, private_route
+from ottla._adapters import NO_LIMIT_MS, RETRY_S, Sender, is_outage, rest_ms
+from ottla.celery._exchanges import Binding, Exchanges, Tail, private_route
 from ottla.celery._messages import Received, envelope_of
+from ottla.celery._workers import log
 from ottla.client import ConsumerRecord, ShareConsumer
 from ottla.client.lowlevel import Event, Tasks
 from ottla.errors import KafkaError
@@ -67,6 +68,9 @@ class Inbox:
     def reject(self, one: Received) -> None:
         """Refuse a message for good."""
 
+    def fail(self, one: Received) -> None:
+        """End a message's attempt as failed. A private queue has no further ones."""
+
     def is_redelivered(self, one: Received) -> bool:
         return one.envelope.redelivered
 
@@ -74,9 +78,12 @@ class Inbox:
 class SharedQueue(Inbox):
     """One channel's member of a queue's share group. It acquires only what the channel has capacity for."""
 
-    def __init__(self, sender: Sender, topic: str, notify: Callable[[], None]) -> None:
+    def __init__(self, sender: Sender, topic: str, notify: Callable[[], None], retries: Callable[[], bool]) -> None:
+        """While `retries` returns True, an error such as a missing permission is only logged."""
         super().__init__(notify)
-        self._sender, self._topic = sender, topic
+        self._sender, self._topic, self._retries = sender, topic, retries
+        self._is_startup = not retries()
+        """Whether this is a queue with which a worker starts, and no fetch has succeeded. Its errors are raised."""
         self._consumer: ShareConsumer[Any, Any] = ShareConsumer(
             sender.servers, group_id=topic, max_poll_interval_ms=NO_LIMIT_MS, **sender.common
         )
@@ -84,8 +91,7 @@ class SharedQueue(Inbox):
         self._capacity: Callable[[], tuple[int, int]] | None = None
         self._wake_at = 0
         """The free capacity for which the fetching task waits."""
-        self._is_closing = False
-        self._stopped = Event()
+        self._closing, self._stopped = Event(), Event()
 
     async def start(self) -> None:
         """Join the group. A caller that then waits briefly for a message expects those that are in the queue."""
@@ -113,19 +119,31 @@ class SharedQueue(Inbox):
 
     async def _keep_fetching(self) -> None:
         try:
-            while not self._is_closing:
+            while not self._closing.is_set:
                 if (capacity := self._capacity) is None:
                     self._wakeup = Event()
                     await self._hand_back(_emptied(self.ready))
-                    if self._capacity is None and not self._is_closing:
+                    if self._capacity is None and not self._closing.is_set:
                         await self._wakeup.wait()
                 elif count := await self._wait_for(capacity):
                     began_s = time.monotonic()
-                    await self._receive(records := await self._consumer.acquire(count, timeout_ms=FETCH_MS))
+                    await self._receive(records := await self._acquire(count))
                     if len(records) < count and time.monotonic() < began_s + GATHER_S:
                         await anyio.sleep(GATHER_S)
         finally:
             self._stopped.set()
+
+    async def _acquire(self, count: int) -> list[ConsumerRecord[Any, Any]]:
+        try:
+            records = await self._consumer.acquire(count, timeout_ms=FETCH_MS)
+        except KafkaError as error:
+            if is_outage(error) or self._is_startup or not self._retries():
+                raise
+            log.error("the queue %r cannot be read, and is tried again in %d s: %s", self._topic, RETRY_S, error)
+            await self._closing.wait(RETRY_S)
+            return []
+        self._is_startup = False
+        return records
 
     async def _wait_for(self, capacity: Callable[[], tuple[int, int]]) -> int:
         """Return how many messages to acquire; 0 to be called again."""
@@ -161,6 +179,9 @@ class SharedQueue(Inbox):
     def reject(self, one: Received) -> None:
         self._consumer.reject(one.record)
 
+    def fail(self, one: Received) -> None:
+        self._consumer.release(one.record)
+
     def is_redelivered(self, one: Received) -> bool:
         try:
             return one.envelope.redelivered or self._consumer.delivery_count(one.record) > 1
@@ -170,7 +191,7 @@ class SharedQueue(Inbox):
     async def requeue(self, one: Received) -> None:
         """Have a message delivered again. For a task, that is a failed attempt, so that no task can loop forever."""
         if one.envelope.is_task:
-            self._consumer.release(one.record)
+            self.fail(one)
         else:
             await self._hand_back([one])
 
@@ -202,7 +223,7 @@ class SharedQueue(Inbox):
 
     async def close(self, unacknowledged: Iterable[Received]) -> None:
         """Finish the fetch in flight, hand back all messages, and leave the group."""
-        self._is_closing = True
+        self._closing.set()
         self.pause()
         try:
             await self._stopped.wait(HAND_BACK_S)
@@ -217,8 +238,8 @@ class PrivateQueue(Inbox):
 
     def __init__(self, sender: Sender, exchanges: Exchanges, ttl_s: float | None) -> None:
         super().__init__(lambda: None)
-        self.owners: set[object] = set()
-        """The open connections that have declared it."""
+        self.owners: set[Any] = set()
+        """The `Transport` of each open connection that has declared it."""
         self._sender, self._exchanges, self._ttl_s = sender, exchanges, ttl_s
         self._bindings: set[Binding] = set()
         self._tails: dict[str, Tail] = {}
@@ -229,11 +250,15 @@ class PrivateQueue(Inbox):
         self._bindings.add(binding)
         async with self._lock:
             if (exchange := binding.exchange) not in self._tails:
-                tail = Tail(self._sender, await self._exchanges.ensure_topic_of(exchange), self._on_error)
+                topic = await self._exchanges.ensure_topic_of(exchange)
+                tail = Tail(self._sender, topic, self._on_error, self._is_of_running_worker)
                 if exchange:
                     await self._exchanges.bind(private_route(exchange))
                 await tail.start(partial(self._on_record, exchange), at_end=True)
                 self._tails[exchange] = tail
+
+    def _is_of_running_worker(self) -> bool:
+        return any(owner.is_running_worker() for owner in self.owners)
 
     def unbind(self, exchange: str, pattern: str) -> None:
         self._bindings = {one for one in self._bindings if (one.exchange, one.pattern) != (exchange, pattern)}

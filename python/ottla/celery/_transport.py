@@ -16,11 +16,10 @@ from kombu.exceptions import ConnectionError as BrokerConnectionError
 from kombu.transport import base
 from kombu.utils.url import url_to_parts
 
-from ottla._adapters import SECURITY_OPTIONS, SEND_OPTIONS, prefix_of, wait
-from ottla.celery import _cluster
+from ottla._adapters import SECURITY_OPTIONS, SEND_OPTIONS, is_outage, prefix_of, wait
+from ottla.celery import _cluster, _workers
 from ottla.celery._channel import Channel, unsupported
 from ottla.celery._exchanges import EXCHANGE_TYPES
-from ottla.client import ConnectionLost
 from ottla.client.lowlevel import Event, block
 from ottla.errors import KafkaError
 
@@ -68,10 +67,11 @@ class Transport(base.Transport):  # type: ignore[misc]
         self._sockets: tuple[socket.socket, socket.socket] | None = None
         """The first becomes readable for the event loop when a message arrives."""
         self._is_readable = False
-        # Celery enables these steps by the name of the driver. Without Mingle, a new worker would run revoked tasks.
-        for step in "Mingle", "Gossip":
-            if module := sys.modules.get(f"celery.worker.consumer.{step.lower()}"):
-                getattr(module, step).compatible_transports.add(self.driver_type)
+        _workers.prepare(self.driver_type)
+
+    def is_running_worker(self) -> bool:
+        """Whether an error of one queue or message is logged, because raising it would end a Celery worker."""
+        return _workers.is_running_worker(self.client)
 
     def driver_version(self) -> str:
         return version("ottla")
@@ -118,7 +118,7 @@ class Transport(base.Transport):  # type: ignore[misc]
         except TimeoutError as error:
             raise Unavailable(f"{', '.join(self._servers())} did not respond in time") from error
         except KafkaError as error:
-            if error.retriable or isinstance(error, ConnectionLost):
+            if is_outage(error):
                 raise Unavailable(str(error)) from error
             raise
 

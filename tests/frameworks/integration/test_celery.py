@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 import ottla
-from ottla.client import Acl, AclOperation, AclPattern, AclResource
+from ottla.client import Acl, AclOperation, AclPattern, AclResource, NewTopic
 from ottla.client.sync import Admin
 from ottla.errors import AuthorizationError
 from ottla.testing.broker import EmbeddedBroker
@@ -67,6 +67,32 @@ def test_a_clean_restart_loses_no_countdown_task(shop: Shop, admin: Admin) -> No
     assert shop.done() == {"at-once": 1, "soon": 1}
     assert dict(shop.times())["soon"] >= due_s
     assert "Traceback" not in shop.logs()
+
+
+def test_an_error_of_one_message_or_added_queue_does_not_end_a_worker(shop: Shop, admin: Admin) -> None:
+    admin.queues.create("celery", max_attempts=2, backoff_ms=10)
+    admin.topics.create([NewTopic(name="plain", partitions=1)])
+    worker = shop.start("-P", "solo", "--prefetch-multiplier", "1")
+    shop.app.control.add_consumer("plain")
+    shop.app.control.add_consumer(["not a name"])
+    shop.app.control.add_consumer("added", exchange_type="headers")
+    shop.app.control.add_consumer("added")
+    with shop.app.producer_or_acquire() as producer:
+        producer.publish([[], {}, {}], routing_key="celery", headers={"task": "note"})
+        producer.publish([1], routing_key="celery", headers={"task": "note", "id": "1"})
+        producer.publish({"task": "note"}, routing_key="celery")
+        producer.publish({}, exchange="celeryev", routing_key="worker.heartbeat")
+    shop.app.send_task("note", ["after"], queue="added")
+    wait_until(lambda: worker.poll() is not None or admin.queues.describe("celery").dead == 3, shop.logs)
+    assert worker.poll() is None, shop.logs()
+    shop.wait_for("after")
+    assert consumed(shop) == {"celery", "added"}
+    assert "does not consume the queue 'plain'" in shop.logs()
+
+
+def consumed(shop: Shop) -> set[str]:
+    (queues,) = shop.app.control.inspect(timeout=30, limit=1).active_queues().values()
+    return {queue["name"] for queue in queues}
 
 
 @pytest.mark.soak
@@ -194,7 +220,25 @@ def test_the_documented_acls_suffice(tmp_path: Path) -> None:
             assert stats
             with pytest.raises(AuthorizationError):
                 shop.app.control.purge()
+            shop.app.control.add_consumer("forbidden")
+            wait_until(lambda: "does not consume the queue 'forbidden'" in shop.logs(), shop.logs)
+            assert consumed(shop) == {"celery"}
+
+            readers = [one for one in admin.access.acls() if one.operation is AclOperation.READ]
+            admin.access.delete_acls(readers)
+            web.app.send_task("note", ["meanwhile"])
+            for text in "the queue 'celery' cannot be read", "pidbox cannot be read":
+                wait_until(lambda: text in shop.logs(), shop.logs)  # noqa: B023
+            admin.access.create_acls(readers)
+            web.app.send_task("note", ["allowed-again"])
+            shop.wait_for("allowed-again")
+            assert consumed(shop) == {"celery"}
+            shop.wait_for("meanwhile")
             shop.stop(worker)
+
+            allow("worker", AclResource.TOPIC, "unreadable", "WRITE")
+            admin.queues.create("unreadable")
+            assert shop.start("-P", "solo", "-Q", "celery,unreadable").wait(60) == 1
             (tmp_path / "ledger").write_text("")
             allow("worker", AclResource.TOPIC, "celery", "DELETE", "DESCRIBE_CONFIGS", pattern=AclPattern.PREFIXED)
             use_remote_control(shop)
