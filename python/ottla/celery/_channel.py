@@ -81,8 +81,16 @@ class Channel(base.StdChannel):  # type: ignore[misc]
     # Declarations
 
     def exchange_declare(
-        self, exchange: str, type: str = "direct", arguments: Mapping[str, Any] | None = None, **_: object
+        self,
+        exchange: str,
+        type: str = "direct",
+        passive: bool = False,
+        arguments: Mapping[str, Any] | None = None,
+        **_: object,
     ) -> None:
+        """An exchange exists only in its bindings, so `durable` and `auto_delete` make no difference."""
+        if passive:
+            raise unsupported(f"passive for the exchange {exchange!r}", "remove it, as declaring needs no permission")
         if (type or "direct") not in EXCHANGE_TYPES:
             raise unsupported(f"the type {type!r} of the exchange {exchange!r}", "use direct, topic or fanout")
         for name in arguments or ():
@@ -106,6 +114,7 @@ class Channel(base.StdChannel):  # type: ignore[misc]
         self,
         queue: str = "",
         passive: bool = False,
+        durable: bool = False,
         exclusive: bool = False,
         auto_delete: bool = False,
         arguments: Mapping[str, Any] | None = None,
@@ -122,6 +131,11 @@ class Channel(base.StdChannel):  # type: ignore[misc]
         for key in left.keys() - ({"x-expires", "x-message-ttl"} if private else set()):
             option = next((word for word, (x, _) in base.RABBITMQ_QUEUE_ARGUMENTS.items() if x == key), None)
             raise unsupported(f"{key}{f' ({option})' if option else ''} of the queue {name!r}")
+        if auto_delete and not private:
+            raise unsupported(f"auto_delete of the shared queue {name!r}", "pass auto_delete=False")
+        if private and durable and not (auto_delete or exclusive):
+            advice = "it is kept in its process. Celery's settings are control_queue_durable and event_queue_durable"
+            raise unsupported(f"durable for the private queue {name!r}", advice)
         if private:
             ttl_ms = left.get("x-message-ttl")
             self._wait(cluster.declare_private, name, self.connection, None if ttl_ms is None else ttl_ms / 1000)
@@ -135,8 +149,11 @@ class Channel(base.StdChannel):  # type: ignore[misc]
         for name in arguments or ():
             raise unsupported(f"the argument {name} of a binding of the queue {queue!r}")
         if exchange:
-            kind = self.connection.exchange_types.get(exchange, "direct")
-            self._wait(self._cluster.bind, Binding(exchange, kind, routing_key or "", queue))
+            kind, pattern = self.connection.exchange_types.get(exchange), routing_key or ""
+            if kind is None and (not pattern or {"*", "#"} & set(pattern.split("."))):
+                advice = "its type decides what this binding matches, so declare it on the same connection"
+                raise unsupported(f"no_declare for the exchange {exchange!r}", advice)
+            self._wait(self._cluster.bind, Binding(exchange, kind or "direct", pattern, queue))
 
     def queue_unbind(self, queue: str, exchange: str, routing_key: str = "", **_: object) -> None:
         self._wait(self._cluster.unbind, queue, exchange, routing_key or "")
@@ -177,7 +194,8 @@ class Channel(base.StdChannel):  # type: ignore[misc]
         properties["reply_to"] = getattr(reply_to := properties.get("reply_to"), "name", reply_to)
         envelope = Envelope(content_type, content_encoding, headers or {}, properties, "", "")
         # A worker must receive an expired task to report it as revoked.
-        if (expiration := properties.get("expiration")) is not None and not envelope.is_task:
+        is_reported = envelope.is_task and envelope.headers.get("expires")
+        if (expiration := properties.get("expiration")) is not None and not is_reported:
             envelope = envelope._replace(expires_s=time.time() + float(expiration) / 1000)
         return body.encode() if isinstance(body, str) else bytes(body or b""), envelope  # type: ignore[call-overload]
 

@@ -144,6 +144,9 @@ class Cluster:
         """Return the names of a message's queues. The empty name stands for private queues."""
         exchange, key = envelope.exchange, envelope.routing_key
         if not exchange:
+            if envelope.is_task and key in self.private:
+                problem = "each process would have its own copy, and lose it on exit"
+                raise ValueError(f"a task cannot be sent to the exclusive or auto_delete queue {key!r}: {problem}")
             is_reply = not envelope.is_task and _UUID.search(key) is not None and not await self.exists(key)
             return {"" if is_reply or key in self.private else key} if key else set()
         is_transient = envelope.properties.get("delivery_mode") == TRANSIENT and not envelope.is_task

@@ -21,6 +21,8 @@ from ottla.errors import KafkaError
 
 EXCHANGE_TYPES: Final = frozenset({"direct", "fanout", "topic"})
 EXCHANGE_TOPIC: Final = {"retention.ms": "600000", "segment.ms": "600000", "max.message.bytes": str(16 << 20)}
+RESULTS_TOPIC: Final = EXCHANGE_TOPIC | {"retention.ms": "86400000"}
+"""For the default exchange. It has the results of `rpc://`, which Celery keeps for a day."""
 BINDINGS_TOPIC: Final = {"cleanup.policy": "compact"}
 REPLICAS: Final = 3
 IDLE_FETCH_MS: Final = 5_000
@@ -140,7 +142,7 @@ class Exchanges:
         return topic_name(exchange, f"{self._prefix}kombu.exchange.") if exchange else f"{self._prefix}kombu.default"
 
     async def ensure_topic_of(self, exchange: str) -> str:
-        return await self._ensure(self.topic_of(exchange), EXCHANGE_TOPIC)
+        return await self._ensure(self.topic_of(exchange), EXCHANGE_TOPIC if exchange else RESULTS_TOPIC)
 
     async def _ensure(self, topic: str, configs: dict[str, str]) -> str:
         if topic not in self._existing:

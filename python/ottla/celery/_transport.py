@@ -58,7 +58,8 @@ class Transport(base.Transport):  # type: ignore[misc]
     def __init__(self, client: Any, **_: object) -> None:
         self.client = client
         self.channels: list[Channel] = []
-        self.exchange_types: dict[str, str] = {}
+        self.exchange_types = {f"amq.{kind}": kind for kind in EXCHANGE_TYPES}
+        """Of the exchanges that this connection has declared. kombu does not declare those that AMQP predefines."""
         self._cluster: _cluster.Cluster | None = None
         self._channel_ids = itertools.count(1)
         self._arrived = Event()
@@ -95,6 +96,14 @@ class Transport(base.Transport):  # type: ignore[misc]
         for name in sorted(options.keys() - SECURITY_OPTIONS - SEND_OPTIONS):
             others = f"it takes {', '.join(sorted(SEND_OPTIONS))} and the client's TLS and SASL settings"
             raise unsupported(f"the option {name!r}", ADVICE.get(name, others))
+        if len({url_to_parts(url)[3:6] for url in client.alt if "://" in url}) > 1:
+            raise unsupported("URLs that differ in their user, password or path", "they must be those of one cluster")
+        if client.credential_provider is not None:
+            raise unsupported("credential_provider", "use the client's TLS and SASL settings")
+        if not client.userid and client.password:
+            raise unsupported("a password without a user", "write ottla://USER:PASSWORD@host:port")
+        if not client.userid and client.login_method:
+            raise unsupported("login_method without a user", "use the option sasl_mechanism")
         if client.userid:
             password = client.password() if callable(client.password) else client.password
             login = {"sasl_username": client.userid, "sasl_password": password}

@@ -12,6 +12,7 @@ from typing import Any
 
 import pytest
 from kombu import Connection, Exchange, Queue
+from kombu.common import Broadcast
 from kombu.exceptions import OperationalError
 
 import ottla
@@ -162,6 +163,11 @@ def test_purge_deletes_waiting_and_delayed_tasks(connection: Connection) -> None
         (Queue("q", message_ttl=5), {}, "message_ttl"),
         (Queue("q", queue_arguments={"x-dead-letter-exchange": "d"}), {}, "x-dead-letter-exchange"),
         (Queue("q", Exchange("h", "headers")), {}, "headers"),
+        (Queue("q", auto_delete=True), {}, "auto_delete"),
+        (Broadcast("news", queue="q"), {}, "auto_delete"),
+        (Queue("w.celery.pidbox", durable=True), {}, "control_queue_durable"),
+        (Queue("q", Exchange("p", passive=True)), {}, "passive"),
+        (Queue("q", Exchange("n", "topic", no_declare=True), "feed.#"), {}, "no_declare"),
         (None, {"priority": 3}, "priority=3"),
         (None, {"mandatory": True}, "mandatory"),
     ],
@@ -171,9 +177,39 @@ def test_an_unsupported_option_is_named(connection: Connection, queue: Queue, op
         connection.Producer().publish(1, routing_key="q", declare=[queue] if queue else [], retry=True, **options)
 
 
-def test_an_unsupported_transport_option_is_named(broker: EmbeddedBroker) -> None:
-    with pytest.raises(ValueError, match="'visibility_timeout': remove it"):
-        Connection(f"ottla://{broker.bootstrap_servers}", transport_options={"visibility_timeout": 1}).connect()
+@pytest.mark.parametrize(
+    ("url", "options", "named"),
+    [
+        ("ottla://{0}", {"transport_options": {"visibility_timeout": 1}}, "'visibility_timeout': remove it"),
+        ("ottla://{0}", {"login_method": "GSSAPI"}, "login_method"),
+        ("ottla://{0}", {"credential_provider": "vault.Provider"}, "credential_provider"),
+        ("ottla://:secret@{0}", {}, "a password without a user"),
+        ("ottla://{0};ottla://{0}/shop", {}, "URLs that differ"),  # the prefix would change in a failover
+    ],
+)
+def test_an_unsupported_connection_option_is_named(broker: EmbeddedBroker, url: str, options: Any, named: str) -> None:
+    with Connection(url.format(broker.bootstrap_servers), **options) as connection:
+        with pytest.raises(ValueError, match=named):
+            connection.connect()
+
+
+def test_a_task_is_not_sent_to_a_queue_that_ends_with_its_process(connection: Connection) -> None:
+    with pytest.raises(ValueError, match="exclusive or auto_delete queue 'mine'"):
+        connection.Producer().publish(
+            1, routing_key="mine", headers={"task": "t"}, declare=[Queue("mine", exclusive=True)]
+        )
+
+
+def test_a_predefined_exchange_has_its_type(connection: Connection) -> None:
+    queue = Queue("predefined", Exchange("amq.topic", "topic"), "feed.#")
+    connection.Producer().publish(1, exchange="amq.topic", routing_key="feed.a", headers={"task": "t"}, declare=[queue])
+    assert receive(connection, queue, 1)[0].payload == 1
+
+
+def test_an_expired_task_is_delivered_only_if_the_worker_will_revoke_it(connection: Connection) -> None:
+    for number, more in enumerate([{}, {"expires": "2026-01-01T00:00:00+00:00"}]):
+        connection.Producer().publish(number, routing_key="expired", expiration=0, headers={"task": "t", **more})
+    assert receive(connection, Queue("expired"), 1)[0].payload == 1
 
 
 def test_a_plain_topic_is_not_taken_for_a_queue(connection: Connection, admin: Admin) -> None:
