@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import logging
+import threading
+from collections.abc import Sequence
 from traceback import format_exception
 from typing import Any
 
@@ -12,11 +14,12 @@ from django.tasks.base import TaskError
 from django.tasks.signals import task_finished, task_started
 from django.utils import timezone
 
-from ottla._adapters import NO_LIMIT_MS, rest_ms, wait
+from ottla._adapters import NO_LIMIT_MS, RETRY_S, is_outage, rest_ms, wait
 from ottla.client import ConsumerRecord
 from ottla.client.sync import ShareConsumer
 from ottla.django._backend import Job, OttlaBackend, new_result
 from ottla.django._declared import declared_task
+from ottla.errors import KafkaError
 
 log = logging.getLogger("ottla.django")
 
@@ -30,12 +33,29 @@ class QueueWorker:
         self.consumer: ShareConsumer[Any, Any] = ShareConsumer(
             self._sender.servers, group_id=self._topic, max_poll_interval_ms=NO_LIMIT_MS, **self._sender.common
         )
+        self._stopping = threading.Event()
+        self._is_denied = False
+        """Whether it is waiting after an error that is not an outage."""
 
-    def run(self, concurrency: int, timeout_ms: int | None) -> None:
-        """Run tasks until `consumer.request_stop`. Raises `KafkaError`."""
-        wait(self._sender.ensure, self._topic)
-        self.consumer.subscribe(self._topic)
-        self.consumer.run(self._handle, concurrency=concurrency, timeout_ms=timeout_ms, handle_sigterm=False)
+    def run(self, concurrency: int, timeout_ms: int | None, workers: Sequence[QueueWorker]) -> None:
+        """Run tasks until `request_stop`. Raises `KafkaError` if none of the process's `workers` may use its queue."""
+        while not self._stopping.is_set():
+            self._is_denied = False
+            try:
+                wait(self._sender.ensure, self._topic)
+                self.consumer.subscribe(self._topic)
+                self.consumer.run(self._handle, concurrency=concurrency, timeout_ms=timeout_ms, handle_sigterm=False)
+            except KafkaError as error:
+                self._is_denied = not is_outage(error)
+                if all(worker._is_denied for worker in workers):
+                    raise
+                log.error("The queue %r cannot be read, and is tried again in %d s: %s", self._topic, RETRY_S, error)
+                self._stopping.wait(RETRY_S)
+
+    def request_stop(self) -> None:
+        """Make `run` finish its tasks and return."""
+        self._stopping.set()
+        self.consumer.request_stop()
 
     def _handle(self, record: ConsumerRecord[Any, Any]) -> None:
         where = f"{record.topic}-{record.partition}, offset {record.offset}"

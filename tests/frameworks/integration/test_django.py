@@ -14,8 +14,10 @@ from typing import Any
 import pytest
 
 import ottla
+from ottla.client import NewTopic
 from ottla.client.sync import Admin, Producer
 from ottla.testing.broker import EmbeddedBroker
+from ottla.testing.cluster import free_ports
 from tests.kit.waiting import wait_until
 
 pytestmark = pytest.mark.skipif(sys.version_info < (3, 12), reason="Django 6 needs Python 3.12: make test-wheel")
@@ -205,6 +207,30 @@ def test_a_rejected_task_does_not_drop_the_later_tasks_of_its_transaction(
     assert sent == [["first"], ["second"], ["third"], ["next transaction"]]
     assert project.ledger() == [["hook"]]
     assert project.output().count("path=shop.tasks.note was not sent") == 2
+
+
+def test_a_worker_exits_only_if_it_can_use_none_of_its_queues(project: Project, admin: Admin) -> None:
+    admin.topics.create([NewTopic(name=project.queue, partitions=1)])
+    assert "--convert" in project.run("ottla_worker", "--queue-name", "default", status=1)
+    with project.started("ottla_worker") as worker:
+        wait_until(lambda: "is tried again" in project.output() or worker.poll() is not None)
+        project.shell("mail.enqueue('sent')")
+        wait_until(lambda: project.ledger() or worker.poll() is not None)
+        worker.terminate()
+        assert (worker.wait(60), project.ledger()) == (0, [["sent"]]), project.output()
+
+
+@pytest.mark.soak
+def test_a_worker_waits_for_brokers_that_start_later(tmp_path: Path) -> None:
+    project = Project(tmp_path, server := f"127.0.0.1:{free_ports(1)[0]}")
+    project.configure(bootstrap_servers=server, delivery_timeout_ms=1000)
+    with project.started("ottla_worker") as worker:
+        wait_until(lambda: "is tried again" in project.output() or worker.poll() is not None)
+        assert worker.poll() is None, project.output()
+        with ottla.embedded(settings={"listeners": f"PLAINTEXT://{server}"}):
+            project.configure(bootstrap_servers=server)
+            project.shell("mail.enqueue('sent')")
+            assert wait_until(project.ledger, project.output) == [["sent"]]
 
 
 def test_the_system_check_names_an_unknown_option(project: Project) -> None:

@@ -39,7 +39,7 @@ class Command(BaseCommand):  # type: ignore[misc]
         add("--timeout", type=float, help="Seconds after which a running task counts as failed. Default: no limit.")
 
     def handle(self, *, queue_name: str, backend: str, concurrency: int, timeout: float | None, **options: Any) -> None:
-        """Run until a signal or an error of the cluster."""
+        """Run until a signal, or until it may use none of its queues."""
         if backend not in task_backends or not isinstance(chosen := task_backends[backend], OttlaBackend):
             raise CommandError(f"--backend: TASKS[{backend!r}] is not an ottla.django.OttlaBackend")
         if concurrency < 1:
@@ -73,7 +73,7 @@ class Command(BaseCommand):  # type: ignore[misc]
 def _run(workers: list[QueueWorker], concurrency: int, timeout_ms: int | None) -> None:
     def stop() -> None:
         for worker in workers:
-            worker.consumer.request_stop()
+            worker.request_stop()
 
     def on_signal(*_: object) -> None:
         for number in SIGNALS:
@@ -86,7 +86,7 @@ def _run(workers: list[QueueWorker], concurrency: int, timeout_ms: int | None) -
         for number in SIGNALS:
             stack.callback(signal.signal, number, signal.signal(number, on_signal))
         with ThreadPoolExecutor(len(workers)) as threads:
-            running = [threads.submit(worker.run, concurrency, timeout_ms) for worker in workers]
+            running = [threads.submit(worker.run, concurrency, timeout_ms, workers) for worker in workers]
             wait(running, return_when=FIRST_COMPLETED)
             stop()
         for one in running:
