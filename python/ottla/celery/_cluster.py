@@ -19,6 +19,7 @@ from ottla.celery._messages import Envelope
 from ottla.celery._queues import PrivateQueue
 from ottla.client import Admin, TopicPartition
 from ottla.client.lowlevel import BOOTSTRAP_NODE
+from ottla.errors import KafkaError
 
 _UUID: Final = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 _ONLY_BOUND: Final = re.compile(r".*\.pidbox|(bcast|celeryev)\..*", re.DOTALL)
@@ -138,7 +139,11 @@ class Cluster:
                 await self.sender.send(self.topic_of(queue), body, headers, envelope.delay_ms)
             else:
                 topic, key = await self.exchanges.ensure_topic_of(envelope.exchange), envelope.routing_key.encode()
-                await self.sender.producer.send_and_wait(topic, body, key=key, partition=0, headers=headers)
+                try:
+                    await self.sender.producer.send_and_wait(topic, body, key=key, partition=0, headers=headers)
+                except KafkaError:
+                    self.exchanges.evict(topic)
+                    raise
 
     async def _route(self, envelope: Envelope) -> set[str]:
         """Return the names of a message's queues. The empty name stands for private queues."""

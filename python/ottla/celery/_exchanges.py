@@ -108,6 +108,12 @@ class Tail:
             self._next_offset = self._consumer.position(self._at) or 0
             self._advanced.set()
 
+    @property
+    def topic_id(self) -> object:
+        """It changes when the topic is deleted."""
+        topic = self._consumer.network.view.topics.get(self._at.topic)
+        return None if topic is None else topic.topic_id
+
     async def catch_up(self, timeout_s: float) -> None:
         """Return when all that the topic holds now is read. Raises `KafkaError` or `TimeoutError`."""
         with anyio.fail_after(timeout_s):
@@ -131,7 +137,10 @@ class Exchanges:
         self._topic = f"{prefix}kombu.bindings"
         self._bindings: dict[str, frozenset[Binding]] = {}
         """By exchange. Other threads read the values."""
+        self._own: set[Binding] = set()
+        """Those that this process has declared. It stores them again if the topic is deleted."""
         self._tail: Tail | None = None
+        self._topic_id: object = None
         self._failed = False
         self._lock = anyio.Lock()
         self._read_s = -math.inf
@@ -143,6 +152,10 @@ class Exchanges:
 
     async def ensure_topic_of(self, exchange: str) -> str:
         return await self._ensure(self.topic_of(exchange), EXCHANGE_TOPIC if exchange else RESULTS_TOPIC)
+
+    def evict(self, topic: str) -> None:
+        """Note that a topic may have been deleted."""
+        self._existing.discard(topic)
 
     async def _ensure(self, topic: str, configs: dict[str, str]) -> str:
         if topic not in self._existing:
@@ -166,15 +179,28 @@ class Exchanges:
         """Read every binding that has been declared so far."""
         started_s = time.monotonic()
         async with self._lock:
-            if self._failed:
-                await self.close()
-            if self._tail is None:
-                topic = await self._ensure(self._topic, BINDINGS_TOPIC)
-                tail = Tail(self._sender, topic, self._on_error, retries=lambda: False)
-                await tail.start(self._on_record, at_end=False)
-                self._tail, self._failed = tail, False
-        await self._tail.catch_up(self._sender.timeout_s)
+            if (tail := self._tail) is None or self._failed or tail.topic_id != self._topic_id:
+                tail = await self._read_again()
+        await tail.catch_up(self._sender.timeout_s)
         self._read_s = started_s
+
+    async def _read_again(self) -> Tail:
+        await self.close()
+        self._existing.clear()
+        topic, self._bindings = await self._ensure(self._topic, BINDINGS_TOPIC), {}
+        tail = self._tail = Tail(self._sender, topic, self._on_error, retries=lambda: False)
+        self._failed = False
+        try:
+            await tail.start(self._on_record, at_end=False)
+            self._topic_id = tail.topic_id
+            if self._own:
+                await tail.catch_up(self._sender.timeout_s)
+                for binding in [one for one in self._own if one not in self._bindings.get(one.exchange, ())]:
+                    await self._write(binding, b"")
+        except BaseException:
+            await self.close()
+            raise
+        return tail
 
     def _on_error(self, error: Exception) -> None:
         log.error("%s could not be read: %s", self._topic, error)
@@ -186,6 +212,8 @@ class Exchanges:
         except (TypeError, ValueError, RecursionError):
             log.warning("%s: skipping offset %d, which is not a binding", self._topic, record.offset)
             return
+        if record.value is None:
+            self._own.discard(binding)
         others = self._bindings.get(binding.exchange, frozenset()) - {binding}
         self._bindings[binding.exchange] = others if record.value is None else others | {binding}
 
@@ -195,11 +223,13 @@ class Exchanges:
             await self.refresh()
             if binding not in self._bindings.get(binding.exchange, ()):
                 await self._write(binding, b"")
+            self._own.add(binding)
 
     async def unbind(self, is_meant: Callable[[Binding], bool]) -> None:
         """Delete the stored bindings for which a function returns True."""
         await self.refresh()
         for binding in [one for bindings in self._bindings.values() for one in bindings if is_meant(one)]:
+            self._own.discard(binding)
             await self._write(binding, None)
 
     async def _write(self, binding: Binding, value: bytes | None) -> None:

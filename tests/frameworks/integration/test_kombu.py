@@ -104,6 +104,22 @@ def test_a_sender_routes_by_bindings_that_others_have_declared(broker: EmbeddedB
             publish("feed.c")
 
 
+def test_a_process_stores_its_bindings_again_after_their_topic_was_deleted(
+    broker: EmbeddedBroker, admin: Admin
+) -> None:
+    url, news = f"ottla://{broker.bootstrap_servers}/wiped", Exchange("news", "topic")
+    with Connection(url, transport_options={"delivery_timeout_ms": 2000}) as worker:
+        for pattern in "kept.#", "removed.#":
+            (queue := Queue("feeds", news, pattern)(worker.default_channel)).declare()
+        queue.unbind_from(news, "removed.#")
+        admin.topics.delete(["wiped.kombu.bindings"])
+        worker.Producer().publish("an event", exchange="events", retry=True, retry_policy={"max_retries": 2})
+        with Connection(url) as sender:
+            sender.Producer().publish(1, exchange="news", routing_key="kept.a", headers={"task": "t"})
+            with pytest.raises(ValueError, match="no queue is bound"):
+                sender.Producer().publish(2, exchange="news", routing_key="removed.a", headers={"task": "t"})
+
+
 def test_private_queues_create_no_topics_and_lose_nothing_when_full(
     connection: Connection, admin: Admin, monkeypatch: pytest.MonkeyPatch
 ) -> None:
