@@ -40,7 +40,8 @@ class ShareMembership:
 
     def on_heartbeat(self, response: ShareGroupHeartbeatResponse) -> None:
         """Apply a response, or raise its error. An evicted member rejoins with the next heartbeat."""
-        if response.error_code in _FENCED:
+        is_deleted = response.error_code is ErrorCode.GROUP_ID_NOT_FOUND and self.member_epoch > 0
+        if response.error_code in _FENCED or is_deleted:
             self.on_lost()
             return
         if response.error_code is not ErrorCode.NONE:
