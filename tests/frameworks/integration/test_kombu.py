@@ -7,6 +7,7 @@ import sys
 import time
 import uuid
 from collections.abc import Iterator
+from contextlib import suppress
 from datetime import UTC, datetime
 from typing import Any
 
@@ -113,9 +114,16 @@ def test_a_process_stores_its_bindings_again_after_their_topic_was_deleted(
             (queue := Queue("feeds", news, pattern)(worker.default_channel)).declare()
         queue.unbind_from(news, "removed.#")
         admin.topics.delete(["wiped.kombu.bindings"])
-        worker.Producer().publish("an event", exchange="events", retry=True, retry_policy={"max_retries": 2})
+
+        def is_stored() -> bool:
+            with suppress(ValueError, *worker.connection_errors):  # kombu's own retry would close the connection
+                worker.Producer().publish("an event", exchange="events")
+                sender.Producer().publish(1, exchange="news", routing_key="kept.a", headers={"task": "t"})
+                return True
+            return False
+
         with Connection(url) as sender:
-            sender.Producer().publish(1, exchange="news", routing_key="kept.a", headers={"task": "t"})
+            wait_until(is_stored)
             with pytest.raises(ValueError, match="no queue is bound"):
                 sender.Producer().publish(2, exchange="news", routing_key="removed.a", headers={"task": "t"})
 
