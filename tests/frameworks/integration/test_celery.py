@@ -64,8 +64,9 @@ def test_a_clean_restart_loses_no_countdown_task(shop: Shop, admin: Admin) -> No
     assert shop.app.control.ping(["w1@shop"], timeout=30) == [{"w1@shop": {"ok": "pong"}}]
     shop.wait_for("soon")
     wait_until(lambda: unfinished(admin) == admin.queues.describe("celery").delayed == 1)
-    assert shop.done() == {"at-once": 1, "soon": 1}
-    assert dict(shop.times())["soon"] >= due_s
+    # Celery does not acknowledge a task that a child process starts just as the shutdown begins, so it may run twice.
+    assert shop.done().keys() == {"at-once", "soon"}
+    assert min(at for name, at in shop.times() if name == "soon") >= due_s
     assert "Traceback" not in shop.logs()
 
 
