@@ -106,6 +106,7 @@ def run(suite: Path, tests: list[str], directory: Path, *, on_ottla: bool, shard
                 "SHARDS": str(shards),
                 "TEST_BACKEND": f"{redis.url}/0",
                 "TEST_BROKER": f"{redis.url}/0" if broker is None else f"ottla://{broker.bootstrap_servers}",
+                "WORKER_LOGLEVEL": "INFO",  # two tests read the worker's log
             }
             command = [sys.executable, "-m", "pytest", "-v", "--tb=short", "--timeout=300", f"--basetemp={own}/tmp"]
             for plugin in "pytest_timeout", "pytest_rerunfailures", "celery.contrib.pytest", "shard_plugin":
