@@ -17,6 +17,8 @@ from typing import Any, TypeVar
 
 import anyio
 
+from ottla.client._network.asyncio_waits import Wakeup, waker_of
+
 T = TypeVar("T")
 
 
@@ -102,7 +104,7 @@ class Event:
 
     async def wait(self, timeout_s: float | None = None) -> None:
         """Return when the event is set, or after `timeout_s` seconds."""
-        lock = future = event = timer = None
+        lock = future = event = None
         wake: Callable[[], object]
         if _blocks.get():
             lock = threading.Lock()
@@ -113,8 +115,8 @@ class Event:
             wake = partial(scheduler(), event.set)
         else:
             loop = asyncio.get_running_loop()
-            future = loop.create_future()
-            wake = partial(_wake_asyncio, loop, threading.get_ident(), future)
+            future, waker = Wakeup(loop=loop), waker_of(loop)
+            wake = partial(waker.wake, future, threading.get_ident())
         self._wakers[wake] = None
         try:
             if self.is_set:  # checked after registering the waker, so `set` cannot be missed
@@ -122,28 +124,16 @@ class Event:
             if lock is not None:
                 lock.acquire(True, -1 if timeout_s is None else min(timeout_s, threading.TIMEOUT_MAX))
             elif future is not None:
-                timer = None if timeout_s is None else loop.call_later(timeout_s, _finish, future)
+                if timeout_s is not None:
+                    waker.deadlines.add(future, timeout_s)
                 await future
             elif event is not None:
                 with nullcontext() if timeout_s is None else trio.move_on_after(timeout_s):
                     await event.wait()
         finally:
             del self._wakers[wake]
-            if timer is not None:
-                timer.cancel()
-
-
-def _wake_asyncio(loop: asyncio.AbstractEventLoop, thread_id: int, future: asyncio.Future[None]) -> None:
-    if threading.get_ident() == thread_id:
-        _finish(future)
-        return
-    with suppress(RuntimeError):  # the loop has ended
-        loop.call_soon_threadsafe(_finish, future)
-
-
-def _finish(future: asyncio.Future[None]) -> None:
-    if not future.done():
-        future.set_result(None)
+            if future is not None and timeout_s is not None:
+                waker.deadlines.discard(future)
 
 
 class Signal:
