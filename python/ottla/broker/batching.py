@@ -25,6 +25,14 @@ class RequestBatch:
         else:
             act()
 
+    def defer(self, act: Callable[[], None]) -> None:
+        """Like `before_end`, but open a batch if none is open, so that the work which `act` defers runs after it."""
+        if self._depth:
+            self._before_end.append(act)
+        else:
+            with self:
+                self._before_end.append(act)
+
     def __enter__(self) -> None:
         self._depth += 1
 

@@ -125,7 +125,7 @@ def set_shared_work(work: SharedWork | None) -> None:
 
 def now_ms() -> int:
     """Return the monotonic time in milliseconds."""
-    return monotonic_ns() // 1_000_000 + _ahead_ms()
+    return monotonic_ns() // 1_000_000 + (0 if (clock := _movable.get()) is None else clock.ahead_ms)
 
 
 def wall_ms() -> int:

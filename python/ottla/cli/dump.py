@@ -177,7 +177,7 @@ def _share_state_record(key: bytes | None, value: bytes | None) -> Row:
     row: Row = {"type": "snapshot" if decoded.kind == formats.SNAPSHOT else "update", **decoded.key._asdict()}
     if decoded.state is None:
         return row | {"value": None, "tombstone": True}
-    fields = decoded.state._asdict()
+    fields = structs.asdict(decoded.state)
     unwritten = {"update_count", "leader_epoch_max", "state_epoch_max", "snapshot_offset"}
     if decoded.kind == formats.UPDATE:
         unwritten |= {"state_epoch", "create_timestamp_ms", "write_timestamp_ms"}

@@ -386,6 +386,24 @@ def test_a_fetch_from_many_cached_partitions_lets_other_work_run() -> None:
     run(test)
 
 
+def test_a_fetch_that_arrives_with_new_records_does_not_overtake_a_waiting_one() -> None:
+    async def test(world: World) -> None:
+        world.native.is_cached = True
+        first, second = members(world, 2)
+        for member in (first, second):
+            assert await member.fetches.fetch(member.key, member.session, replace(WANTED, max_wait_ms=0)) == {}
+        waiting = first.fetches.fetch_loaded(first.key, first.session, WANTED)
+        with world.partitions.request_batch:
+            produce(world, 1)
+            late = second.fetches.fetch_loaded(second.key, second.session, WANTED)
+        assert isinstance(late, PendingReply)
+        assert (await result_of(waiting))[AT].acquired == [(5, 5, 1)]
+        produce(world, 1)
+        assert (await result_of(late))[AT].acquired == [(6, 6, 1)]
+
+    run(test)
+
+
 def test_single_records_of_a_backlog_share_one_read() -> None:
     async def test(world: World) -> None:
         world.native.high_watermark = 305

@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
+from msgspec.structs import replace
 
 from ottla.broker.share.core.acknowledgement import Acknowledgement, AcknowledgeType
 from ottla.broker.share.core.coordinator.state import StateBatch, combine
@@ -140,7 +141,7 @@ class SharePartitions(RuleBasedStateMachine):
         member = self.held[first].member
         said = Acknowledgement(first, first + len(kinds) - 1, kinds)
         if len(set(kinds)) == 1 and data.draw(st.booleans()):
-            said = said._replace(types=kinds[:1])
+            said = replace(said, types=kinds[:1])
         before = [*self.machine.runs()]
         offsets = range(said.first_offset, said.last_offset + 1)
         if any(at not in self.held or self.held[at].member != member for at in offsets):
@@ -272,7 +273,7 @@ class SharePartitions(RuleBasedStateMachine):
         for run in self.machine.runs():
             assert run.first_offset == at
             assert run.last_offset >= at
-            assert before is None or run[2:] != before[2:], "as few as can be"
+            assert before is None or run.cut(0, 0) != before.cut(0, 0), "as few as can be"
             before = run
             for offset in range(run.first_offset, run.last_offset + 1):
                 assert (run.state is RecordState.ACQUIRED and run.change is None) == (offset in self.held)

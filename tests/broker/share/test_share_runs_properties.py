@@ -32,13 +32,6 @@ def ascending_ranges(draw: st.DrawFn) -> list[tuple[int, int]]:
     return list(zip(edges[::2], edges[1::2], strict=False))
 
 
-@given(runs_of_states(), ascending_ranges())
-def test_within_matches_between_for_each_range(runs: Runs, ranges: Sequence[tuple[int, int]]) -> None:
-    found = runs.within((first, last, number) for number, (first, last) in enumerate(ranges))
-    cut = [(run.cut(first, last), number) for run, first, last, number in found]
-    assert cut == [(run, number) for number, (first, last) in enumerate(ranges) for run in runs.between(first, last)]
-
-
 @given(runs_of_states(), ascending_ranges(), st.data())
 def test_runs_match_their_offsets(runs: Runs, ranges: Sequence[tuple[int, int]], data: st.DataObject) -> None:
     def by_offset() -> dict[int, Run]:
@@ -52,7 +45,7 @@ def test_runs_match_their_offsets(runs: Runs, ranges: Sequence[tuple[int, int]],
     runs.forget_before(data.draw(st.integers(START, START + SIZE)))
     expected = {at: run for at, run in expected.items() if at >= runs.start_offset}
     assert by_offset() == expected
-    assert all(before[2:] != after[2:] for before, after in pairwise(runs))
+    assert all(before.cut(0, 0) != after.cut(0, 0) for before, after in pairwise(runs))
     assert runs.counts == [sum(run.state is state for run in expected.values()) for state in RecordState]
     for at in expected:
         assert runs.next_free(at) == next((run for run in runs if run.is_free and run.last_offset >= at), None)

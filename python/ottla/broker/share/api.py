@@ -11,6 +11,8 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final
 
+from msgspec.structs import replace
+
 from ottla._auth.acl import Operation
 from ottla._protocol.messages import share_acknowledge, share_fetch
 from ottla._protocol.messages.share_acknowledge import ShareAcknowledgeRequest, ShareAcknowledgeResponse
@@ -42,13 +44,13 @@ class ShareFetchApi:
 
     def handle_share_fetch(self, context: RequestContext, request: ShareFetchRequest) -> Any:
         """Serve a fetch, without a task if it continues a session whose partitions are loaded."""
-        fetches, added = self.share_fetches, _partitions(request.topics)
+        fetches, named = self.share_fetches, _named_partitions(request.topics)
         try:
             key, wanted = self._session_key(request), self._wanted(context, request)
             is_continued = context.is_immediate and request.share_session_epoch > INITIAL_EPOCH
-            if not (is_continued and fetches.is_loaded(key, wanted.access, added)):
+            if not (is_continued and fetches.is_loaded(key, wanted.access, named)):
                 return self._fetch_in_task(context, request, key, wanted)
-            session, begun = self._begin(context, request, key, added)
+            session, begun = self._begin(context, request, key, named)
         except KafkaError as error:
             return ShareFetchResponse(error_code=error.code, error_message=error.message)
 
@@ -62,7 +64,7 @@ class ShareFetchApi:
         self, context: RequestContext, request: ShareFetchRequest, key: SessionKey, wanted: FetchParams
     ) -> ShareFetchResponse:
         try:
-            session, begun = self._begin(context, request, key, _partitions(request.topics))
+            session, begun = self._begin(context, request, key, _named_partitions(request.topics))
         except KafkaError as error:
             return ShareFetchResponse(error_code=error.code, error_message=error.message)
         epoch = request.share_session_epoch
@@ -78,35 +80,34 @@ class ShareFetchApi:
         return self._fetch_response(key, found, errors)
 
     def _begin(
-        self, context: RequestContext, request: ShareFetchRequest, key: SessionKey, added: list[TopicPartition]
+        self, context: RequestContext, request: ShareFetchRequest, key: SessionKey, named: Acknowledgements
     ) -> tuple[ShareSession, Acknowledging]:
         """Apply a fetch to its session, and apply its acknowledgements. May raise `KafkaError`."""
-        acknowledged = _acknowledgements(request.topics)
+        forgotten = request.forgotten_topics_data
         session = self.share_fetches.sessions.fetch(
             key,
             request.share_session_epoch,
             connection_id=context.connection.session_id,
             owner=context.connection.principal,
-            wanted=added,
-            forgotten=((topic.topic_id, i) for topic in request.forgotten_topics_data for i in topic.partitions),
-            acknowledges=bool(acknowledged),
+            wanted=named,
+            forgotten=[(topic.topic_id, i) for topic in forgotten for i in topic.partitions] if forgotten else (),
+            acknowledges=any(named.values()),
             partitions_max=UNKNOWN_PARTITIONS_MAX + self.share_partitions.partition_count,
         )
         may_renew, is_fetching = request.is_renew_ack, context.is_immediate
-        return session, self.share_fetches.acknowledge(key, acknowledged, may_renew=may_renew, is_fetching=is_fetching)
+        return session, self.share_fetches.acknowledge(key, named, may_renew=may_renew, is_fetching=is_fetching)
 
     def _fetch_response(
         self, key: SessionKey, found: dict[TopicPartition, Fetched], errors: Errors
     ) -> ShareFetchResponse:
         for at, error in errors.items():
             found.setdefault(at, Fetched()).acknowledge_error = error
-        return ShareFetchResponse(
-            acquisition_lock_timeout_ms=self.share_fetches.settings_of(key.group_id).partitions.record_lock_duration_ms,
-            responses=tuple(
-                share_fetch.ShareFetchableTopicResponse(topic_id=topic_id, partitions=tuple(rows))
-                for topic_id, rows in _by_topic((at, _partition_response(at, one)) for at, one in found.items())
-            ),
-        )
+        rows: dict[uuid.UUID | None, list[share_fetch.PartitionData]] = {}
+        for (topic_id, index), one in found.items():
+            rows.setdefault(topic_id, []).append(_partition_response(index, one))
+        topics = [share_fetch.ShareFetchableTopicResponse(topic_id=i, partitions=tuple(of)) for i, of in rows.items()]
+        lock_ms = self.share_fetches.settings_of(key.group_id).partitions.record_lock_duration_ms
+        return ShareFetchResponse(acquisition_lock_timeout_ms=lock_ms, responses=tuple(topics))
 
     def handle_share_acknowledge(self, context: RequestContext, request: ShareAcknowledgeRequest) -> Any:
         """Serve acknowledgements, without a task unless they close the session."""
@@ -130,27 +131,19 @@ class ShareFetchApi:
     def _acknowledge(self, request: ShareAcknowledgeRequest) -> tuple[SessionKey, ShareSession, Acknowledging]:
         fetches, key = self.share_fetches, self._session_key(request)
         session = fetches.sessions.acknowledge(key, request.share_session_epoch)
-        return key, session, fetches.acknowledge(key, _acknowledgements(request.topics), may_renew=request.is_renew_ack)
+        return key, session, fetches.acknowledge(key, _named_partitions(request.topics), may_renew=request.is_renew_ack)
 
     def _acknowledge_response(self, key: SessionKey, errors: Errors) -> ShareAcknowledgeResponse:
-        rows = (
-            (
-                at,
-                share_acknowledge.PartitionData(
-                    partition_index=at[1],
-                    error_code=ErrorCode.NONE if error is None else error.code,
-                    error_message=None if error is None else error.message,
-                ),
-            )
-            for at, error in errors.items()
-        )
-        return ShareAcknowledgeResponse(
-            acquisition_lock_timeout_ms=self.share_fetches.settings_of(key.group_id).partitions.record_lock_duration_ms,
-            responses=tuple(
-                share_acknowledge.ShareAcknowledgeTopicResponse(topic_id=topic_id, partitions=tuple(of_topic))
-                for topic_id, of_topic in _by_topic(rows)
-            ),
-        )
+        rows: dict[uuid.UUID | None, list[share_acknowledge.PartitionData]] = {}
+        for (topic_id, index), error in errors.items():
+            code, message = (ErrorCode.NONE, None) if error is None else (error.code, error.message)
+            row = share_acknowledge.PartitionData(partition_index=index, error_code=code, error_message=message)
+            rows.setdefault(topic_id, []).append(row)
+        topics = [
+            share_acknowledge.ShareAcknowledgeTopicResponse(topic_id=i, partitions=tuple(of)) for i, of in rows.items()
+        ]
+        lock_ms = self.share_fetches.settings_of(key.group_id).partitions.record_lock_duration_ms
+        return ShareAcknowledgeResponse(acquisition_lock_timeout_ms=lock_ms, responses=tuple(topics))
 
     def _session_key(self, request: Any) -> SessionKey:
         """Return the request's session key. Raise `KafkaError` if share groups are disabled or an id is missing."""
@@ -191,43 +184,25 @@ class ShareFetchApi:
         return topic is None or context.may(Operation.READ, topic.name)
 
 
-def _partitions(topics: Iterable[Any]) -> list[TopicPartition]:
-    return [(topic.topic_id, partition.partition_index) for topic in topics for partition in topic.partitions]
-
-
-def _acknowledgements(topics: Iterable[Any]) -> Acknowledgements:
-    """Return the acknowledgements by partition, merging repeated partitions."""
+def _named_partitions(topics: Iterable[Any]) -> Acknowledgements:
+    """Return the partitions of a request, each with its acknowledgements, if any. Repeated partitions are merged."""
     found: dict[TopicPartition, list[Acknowledgement]] = {}
     for topic in topics:
         for partition in topic.partitions:
-            if partition.acknowledgement_batches:
-                found.setdefault((topic.topic_id, partition.partition_index), []).extend(
-                    Acknowledgement(batch.first_offset, batch.last_offset, batch.acknowledge_types)
-                    for batch in partition.acknowledgement_batches
-                )
+            batches = found.setdefault((topic.topic_id, partition.partition_index), [])
+            for batch in partition.acknowledgement_batches:
+                batches.append(Acknowledgement(batch.first_offset, batch.last_offset, batch.acknowledge_types))
     return found
 
 
-def _partition_response(at: TopicPartition, found: Fetched) -> share_fetch.PartitionData:
-    refused = found.acknowledge_error
-    return share_fetch.PartitionData(
-        partition_index=at[1],
-        error_code=ErrorCode.NONE if found.error is None else found.error.code,
-        error_message=None if found.error is None else found.error.message,
-        acknowledge_error_code=ErrorCode.NONE if refused is None else refused.code,
-        acknowledge_error_message=None if refused is None else refused.message,
-        records=found.records,
-        acquired_records=tuple(
-            share_fetch.AcquiredRecords(
-                first_offset=one.first_offset, last_offset=one.last_offset, delivery_count=one.delivery_count
-            )
-            for one in found.acquired
-        ),
-    )
-
-
-def _by_topic(rows: Iterable[tuple[TopicPartition, Any]]) -> Iterable[tuple[Any, list[Any]]]:
-    found: dict[Any, list[Any]] = {}
-    for (topic_id, _), row in rows:
-        found.setdefault(topic_id, []).append(row)
-    return found.items()
+def _partition_response(index: int, found: Fetched) -> share_fetch.PartitionData:
+    acquired = [
+        share_fetch.AcquiredRecords(first_offset=first, last_offset=last, delivery_count=count)
+        for first, last, count in found.acquired
+    ]
+    row = share_fetch.PartitionData(partition_index=index, records=found.records, acquired_records=tuple(acquired))
+    if (error := found.error) is not None:
+        row = replace(row, error_code=error.code, error_message=error.message)
+    if (error := found.acknowledge_error) is not None:
+        row = replace(row, acknowledge_error_code=error.code, acknowledge_error_message=error.message)
+    return row

@@ -141,7 +141,7 @@ class ShareFetches:
             fetch_bytes_max: `fetch.max.bytes`. Set the attribute when it changes.
         """
         self._partitions = partitions
-        self._settings = settings
+        self.settings_of = settings.of
         self._reads = ShareReads(disk_threads)
         self.fetch_bytes_max = fetch_bytes_max
         self._counters = counters
@@ -156,9 +156,6 @@ class ShareFetches:
         self._timer: trio.CancelScope | None = None
         """The sleep of the task that ends their waits, which runs only while there are some."""
         self._timer_ms = math.inf
-
-    def settings_of(self, group_id: str) -> ShareGroupSettings:
-        return self._settings.of(group_id)
 
     # Sessions
 
@@ -200,14 +197,16 @@ class ShareFetches:
             is_fetching: Whether their response waits for records. If other fetches do, it has to queue behind those,
                 so the write lingers.
         """
-        self._counters.acknowledgements += bool(acknowledgements)
         found, may_linger = Acknowledging(self._partitions), is_fetching and key.group_id in self._waiting
         for at, batches in acknowledgements.items():
+            if not batches:
+                continue
             try:
                 found.errors[at] = None
                 self._acknowledge(key, at, batches, found, may_renew=may_renew, may_linger=may_linger)
             except KafkaError as error:
                 found.errors[at] = error
+        self._counters.acknowledgements += bool(found.errors)
         return found
 
     def _acknowledge(
@@ -248,7 +247,7 @@ class ShareFetches:
         session = self.sessions.get(key)
         if session is None or session.unchecked or session.checked_for != (self.settings_of(key.group_id), access):
             return False
-        return all(at in session.partitions for at in added)
+        return all(map(session.partitions.__contains__, added))
 
     async def fetch(self, key: SessionKey, session: ShareSession, wanted: FetchParams) -> dict[TopicPartition, Fetched]:
         """Like `fetch_loaded`, but first load the share partitions, and also reload those that are evicted."""
@@ -313,7 +312,7 @@ class ShareFetches:
         bytes_left, settings = min(wanted.max_bytes, self.fetch_bytes_max), self.settings_of(key.group_id)
         fetch = _Fetch(key, session, wanted, deadline_ms, found, bytes_left, wanted.max_records, settings)
         with self._partitions.request_batch:
-            self._begin_round(fetch)
+            self._begin_round(fetch, is_queued=key.group_id in self._waiting and not session.unchecked)
         if fetch.is_over:
             return found
         fetch.reply = PendingReply(partial(self._cancel, fetch))
@@ -323,7 +322,7 @@ class ShareFetches:
         """Return the session's share partitions that may have records to acquire, in the order to serve them."""
         active, session = self._partitions.group(fetch.key.group_id).active, fetch.session
         among = active if len(active) <= len(session.partitions) else filter(active.__contains__, session.partitions)
-        return [active[at] for at in session.rotated(among)] if active else []
+        return list(map(active.__getitem__, session.rotated(among))) if active else []
 
     def _has_min_bytes(self, fetch: _Fetch) -> bool:
         if fetch.wanted.min_bytes <= 1:
@@ -334,7 +333,8 @@ class ShareFetches:
                 available += led.native.bytes_available(offsets[0], committed_only=settings.committed_only)
         return available >= fetch.wanted.min_bytes
 
-    def _begin_round(self, fetch: _Fetch) -> None:
+    def _begin_round(self, fetch: _Fetch, *, is_queued: bool = False) -> None:
+        """Visit the active share partitions. With `is_queued`, leave their records to earlier fetches if possible."""
         wanted, found = fetch.wanted, fetch.found
         for led in reversed(self._active(fetch)):
             if not wanted.may_read(led.at[0]):
@@ -343,9 +343,9 @@ class ShareFetches:
                 led.machine.settings, led.may_create = fetch.settings.partitions, wanted.may_create
                 fetch.unvisited.append(led)
         fetch.may_wait = not found and now_ms() < fetch.deadline_ms
-        if fetch.may_wait and not self._has_min_bytes(fetch):
+        if fetch.may_wait and (is_queued or not self._has_min_bytes(fetch)):
             while fetch.unvisited:
-                self._partitions.wake(fetch.unvisited.pop())  # so that it is watched
+                self._partitions.wake(fetch.unvisited.pop())  # so that it is offered in order of arrival, or watched
         self._proceed(fetch)
 
     def _proceed(self, fetch: _Fetch) -> None:
@@ -416,14 +416,15 @@ class ShareFetches:
             is_limit_strict=read.is_strict,
             now_ms=now_ms(),
         ):
-            records, count = chunk.records(acquired), sum(one.size for one in acquired)
+            records, count = chunk.records(acquired), sum([last - first + 1 for first, last, _ in acquired])
             fetch.found[led.at] = Fetched(acquired=acquired, records=records)
             fetch.bytes_left -= len(records)
             fetch.records_left -= count
             self._counters.acquired_records += count
             self._partitions.arm_lock_timer(led)
         self._partitions.write(led)
-        self._partitions.wake(led)
+        if fetch.key.group_id in self._waiting:
+            self._partitions.wake(led)
 
     # Waiting
 
@@ -435,6 +436,7 @@ class ShareFetches:
             waiting = self._waiting.get(group_id, ())
             has_records = _next_range(led, settings) is not None
             if has_records and not waiting:
+                led.watch(False)
                 return
             for fetch in waiting if has_records else ():
                 if led.at in fetch.session.partitions and self._has_min_bytes(fetch):

@@ -9,9 +9,10 @@ from __future__ import annotations
 from bisect import bisect_left, bisect_right
 from collections.abc import Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Final
 
 import trio
+from msgspec import Struct
 
 from ottla._native import BatchSlicer
 from ottla.broker.share.core.partition import Acquired, FetchedBatch
@@ -42,11 +43,11 @@ _BATCH_BYTES: Final = 200
 _ATTRIBUTES_AT, _CONTROL_FLAG = 22, 0x20
 
 
-class Read(NamedTuple):
+class Read(Struct, frozen=True, gc=False):
     """What a fetch wants from a share partition."""
 
     offset: int
-    count: int  # type: ignore[assignment]
+    count: int
     end_offset: int
     """The end of the visible records."""
     committed_only: bool
@@ -61,12 +62,14 @@ class Chunk:
 
     def __init__(self, read: Read, data: bytes, batches: Sequence[BatchTuple]) -> None:
         self._read, self._data = read, data
-        self.batches = [
-            FetchedBatch(base, last, is_aborted or (read.is_strict and is_control(data, position)))
-            for base, last, position, is_aborted in batches
-        ]
-        self._lasts = [batch[1] for batch in batches]
-        self._positions = [*(batch[2] for batch in batches), len(data)]
+        self.batches: list[FetchedBatch] = []
+        self._lasts: list[int] = []
+        self._positions: list[int] = []
+        for base, last, position, is_aborted in batches:
+            self.batches.append(FetchedBatch(base, last, is_aborted or (read.is_strict and is_control(data, position))))
+            self._lasts.append(last)
+            self._positions.append(position)
+        self._positions.append(len(data))
         self._slicers: dict[int, BatchSlicer | None] = {}
         """By the index of the batch. None if it cannot be sliced."""
         self.last_offset = self._lasts[-1] if batches else -1
@@ -74,7 +77,9 @@ class Chunk:
 
     def serves(self, read: Read) -> bool:
         """Return whether another read of the log would be no better."""
-        if not self._read.offset <= read.offset <= self.last_offset or read[3:] != self._read[3:]:
+        first = self._read
+        is_alike = read.committed_only == first.committed_only and read.is_strict == first.is_strict
+        if not (is_alike and first.offset <= read.offset <= self.last_offset):
             return False
         is_enough = min(read.offset + read.count, read.end_offset) <= self.last_offset + 1
         return is_enough or bisect_left(self._lasts, read.offset) in self._slicers
@@ -84,10 +89,11 @@ class Chunk:
         i = bisect_left(self._lasts, read.offset)
         if not read.is_strict or i in self._slicers or i == len(self.batches):
             return False
-        base, last, is_skipped = self.batches[i]
-        count, size_bytes = last - base + 1, self._positions[i + 1] - self._positions[i]
-        is_large = count >= SLICED_RECORDS_MIN or size_bytes >= SLICED_BYTES_MIN
-        return is_large and not is_skipped and 2 * read.count <= count
+        batch = self.batches[i]
+        count = batch.last_offset - batch.base_offset + 1
+        if 2 * read.count > count or batch.is_skipped:
+            return False
+        return count >= SLICED_RECORDS_MIN or self._positions[i + 1] - self._positions[i] >= SLICED_BYTES_MIN
 
     def add_slicer(self, offset: int) -> None:
         """Prepare to slice the batch with an offset. Blocking."""

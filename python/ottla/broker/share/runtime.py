@@ -132,7 +132,7 @@ class LedSharePartition:
         """Whether a call of `SharePartitions.on_woken` is pending or running. It covers the changes that it causes."""
 
     def watch(self, is_watched: bool = True) -> None:
-        """Start or stop the notifications of the high watermark. Each notification stops them."""
+        """Start or stop the notifications of the high watermark."""
         if is_watched != self.is_watched and (self.error is None or not is_watched):
             self.is_watched = is_watched
             self.native.watch(is_watched)
@@ -247,8 +247,7 @@ class SharePartitions:
                 if led.error is None:
                     self.forget((led.key,), ErrorCode.UNKNOWN_SERVER_ERROR)
 
-        with self.request_batch:
-            self.request_batch.before_end(guarded)
+        self.request_batch.defer(guarded)
 
     def wake(self, led: LedSharePartition) -> None:
         """Activate a share partition, and offer its records to the waiting fetches."""
@@ -293,7 +292,6 @@ class SharePartitions:
     def on_high_watermark(self, topic: str, partition: int) -> None:
         """Wake waiting fetches, because there are new records."""
         for led in list(self._of_partitions.get((topic, partition), {}).values()):
-            led.watch(False)
             led.activate()
             self.wake(led)
 

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from enum import IntEnum
-from typing import Final, NamedTuple
+from typing import Final
+
+from msgspec import Struct
 
 from ottla.errors import ErrorCode, KafkaError
 
@@ -21,37 +23,35 @@ class AcknowledgeType(IntEnum):
     RENEW = 4
 
 
-TYPE_MAX: Final = max(AcknowledgeType)
+GAP, ACCEPT, RELEASE, REJECT, RENEW = AcknowledgeType
 _TYPES: Final = tuple(AcknowledgeType)
 
 
-class Acknowledgement(NamedTuple):
+class Acknowledgement(Struct, frozen=True, gc=False):
     """The acknowledgement of an inclusive offset range, with one type for all offsets or one for each."""
 
     first_offset: int
     last_offset: int
     types: Sequence[int]
 
-    def parts(self) -> Iterator[tuple[int, int, AcknowledgeType]]:
-        """Yield (first offset, last offset, type) for each range of consecutive offsets with the same type."""
+    def parts(self) -> list[tuple[int, int, AcknowledgeType]]:
+        """Return (first offset, last offset, type) for each range of consecutive offsets with the same type."""
         types = self.types
         if len(types) == 1:
-            yield self.first_offset, self.last_offset, _TYPES[types[0]]
-            return
-        begin = 0
+            return [(self.first_offset, self.last_offset, _TYPES[types[0]])]
+        begin, found = 0, []
         for i, kind in enumerate(types):
             if kind != types[begin]:
-                yield self.first_offset + begin, self.first_offset + i - 1, _TYPES[types[begin]]
+                found.append((self.first_offset + begin, self.first_offset + i - 1, _TYPES[types[begin]]))
                 begin = i
-        yield self.first_offset + begin, self.last_offset, _TYPES[types[begin]]
+        return [*found, (self.first_offset + begin, self.last_offset, _TYPES[types[begin]])]
 
-    def counts(self, start_offset: int) -> Iterator[tuple[AcknowledgeType, int]]:
-        """Yield (type, number of records) for the offsets from `start_offset` on."""
+    def counts(self, start_offset: int) -> list[tuple[AcknowledgeType, int]]:
+        """Return (type, number of records) for the offsets from `start_offset` on."""
         if len(self.types) == 1:
-            yield _TYPES[self.types[0]], max(0, self.last_offset - max(self.first_offset, start_offset) + 1)
-            return
-        for kind, count in Counter(self.types[max(0, start_offset - self.first_offset) :]).items():
-            yield _TYPES[kind], count
+            return [(_TYPES[self.types[0]], max(0, self.last_offset - max(self.first_offset, start_offset) + 1))]
+        counts = Counter(self.types[max(0, start_offset - self.first_offset) :])
+        return [(_TYPES[kind], count) for kind, count in counts.items()]
 
 
 def check_acknowledgements(acknowledgements: Sequence[Acknowledgement], *, may_renew: bool) -> None:
@@ -63,7 +63,7 @@ def check_acknowledgements(acknowledgements: Sequence[Acknowledgement], *, may_r
     Raises:
         KafkaError: INVALID_REQUEST.
     """
-    type_max = TYPE_MAX if may_renew else AcknowledgeType.REJECT
+    type_max = RENEW if may_renew else REJECT
     before = -1
     for one in acknowledgements:
         if one.last_offset < one.first_offset or one.first_offset < before:

@@ -22,7 +22,10 @@ from collections.abc import Iterator, Sequence
 from operator import attrgetter
 from typing import Final, NamedTuple
 
-from ottla.broker.share.core.acknowledgement import Acknowledgement, AcknowledgeType
+from msgspec import Struct
+from msgspec.structs import replace
+
+from ottla.broker.share.core.acknowledgement import REJECT, RELEASE, RENEW, Acknowledgement, AcknowledgeType
 from ottla.broker.share.core.records import (
     ACKNOWLEDGED,
     ACQUIRED,
@@ -65,7 +68,7 @@ class ShareSettings(NamedTuple):
     retry_backoff_max_ms: int = 0
 
 
-class FetchedBatch(NamedTuple):
+class FetchedBatch(Struct, frozen=True, gc=False):
     """A record batch that was read from the log."""
 
     base_offset: int
@@ -279,7 +282,7 @@ class SharePartition:
             # The jitter only adds, and at least the millisecond that `now_ms` may have been rounded down by.
             jitter_ms = 1 + hash((first, now_ms)) % (wait_ms // JITTER_DIVISOR + 1)
             part = run.cut(first, min(first + size - 1, run.last_offset))
-            self._runs.put(part._replace(deadline_ms=self._arm(now_ms + wait_ms + jitter_ms)))
+            self._runs.put(replace(part, deadline_ms=self._arm(now_ms + wait_ms + jitter_ms)))
 
     # Acknowledging and releasing
 
@@ -300,26 +303,28 @@ class SharePartition:
                 hold it.
         """
         renewed: list[Run] = []
-        changed: list[tuple[Run, int, int, RecordState]] = []
+        changed: list[tuple[Run, RecordState]] = []
         # The first invalid acknowledgement determines the error.
-        for run, first, last, kind in self._runs.within(self._acknowledged_ranges(acknowledgements)):
-            if not run.is_held_by(member_id):
-                raise KafkaError(ErrorCode.INVALID_RECORD_STATE, "The member has not acquired these records.")
-            if kind is AcknowledgeType.RENEW:
-                if not self.settings.renew_acknowledge_enable:
-                    raise KafkaError(ErrorCode.INVALID_RECORD_STATE, "Lock renewal is disabled for this group.")
-                renewed.append(run.cut(first, last))
-            elif kind is AcknowledgeType.RELEASE:
-                changed.append((run, first, last, self._state_after_release(run)))
-            elif kind is AcknowledgeType.REJECT:
-                changed.append((run._replace(is_rejected=True), first, last, self._state_after_failure()))
-            else:
-                changed.append((run, first, last, ACKNOWLEDGED))
+        for first, last, kind in self._acknowledged_ranges(acknowledgements):
+            for run in self._runs.between(first, last):
+                if not run.is_held_by(member_id):
+                    raise KafkaError(ErrorCode.INVALID_RECORD_STATE, "The member has not acquired these records.")
+                if kind is RENEW:
+                    if not self.settings.renew_acknowledge_enable:
+                        raise KafkaError(ErrorCode.INVALID_RECORD_STATE, "Lock renewal is disabled for this group.")
+                    renewed.append(run)
+                elif kind is RELEASE:
+                    changed.append((run, self._state_after_release(run)))
+                    may_linger = False
+                elif kind is REJECT:
+                    changed.append((replace(run, is_rejected=True), self._state_after_failure()))
+                    may_linger = False
+                else:
+                    changed.append((run, ACKNOWLEDGED))
         for run in renewed:
-            self._runs.put(run._replace(deadline_ms=self._arm(now_ms + self.settings.record_lock_duration_ms)))
+            self._runs.put(replace(run, deadline_ms=self._arm(now_ms + self.settings.record_lock_duration_ms)))
         was_due, number = self.has_changes, self._change(changed)
-        is_far_from_full = 2 * self.capacity > self.settings.partition_max_record_locks
-        if may_linger and is_far_from_full and all(change[3] is ACKNOWLEDGED for change in changed):
+        if may_linger and 2 * self.capacity > self.settings.partition_max_record_locks:  # far from full
             self.has_changes = was_due
         return number
 
@@ -330,13 +335,13 @@ class SharePartition:
 
     def flush(self) -> None:
         """Make a write due for the changes that linger."""
-        self.has_changes |= self.is_lingering
+        self.has_changes |= bool(self._changed)
 
     def _acknowledged_ranges(
         self, acknowledgements: Sequence[Acknowledgement]
     ) -> Iterator[tuple[int, int, AcknowledgeType]]:
-        """Yield (first offset, last offset, type) from the start offset on. Errors are as for `acknowledge`."""
-        start, end = self.start_offset, self.end_offset
+        """Yield (first offset, last offset, type) for each range. Errors are as for `acknowledge`."""
+        start, end = self._runs.start_offset, self._runs.end_offset
         # Yield each range only after seeing the next acknowledgement: a renewed record stays acquired, so the next
         # acknowledgement may include it again.
         previous: tuple[int, int, AcknowledgeType] | None = None
@@ -346,7 +351,7 @@ class SharePartition:
             is_twice = False
             if previous is not None:
                 begun, ended, kind = previous
-                is_twice = one.first_offset <= ended and kind is not AcknowledgeType.RENEW
+                is_twice = one.first_offset <= ended and kind is not RENEW
                 yield begun, min(ended, one.first_offset - 1), kind
             if start == end:
                 raise KafkaError(ErrorCode.INVALID_RECORD_STATE, "No records are acquired.")
@@ -354,9 +359,8 @@ class SharePartition:
                 raise KafkaError(ErrorCode.INVALID_REQUEST, "There are offsets that were not acquired.")
             if is_twice:
                 raise KafkaError(ErrorCode.INVALID_RECORD_STATE, "An offset is acknowledged twice.")
-            *parts, (first, last, kind) = one.parts()
-            yield from ((max(first, start), last, kind) for first, last, kind in parts)
-            previous = max(first, start), last, kind
+            *parts, previous = one.parts()
+            yield from parts
         if previous is not None:
             yield previous
 
@@ -365,7 +369,7 @@ class SharePartition:
         return self._release([run for run in self._runs if run.is_held_by(member_id)])
 
     def _release(self, runs: Sequence[Run]) -> int | None:
-        return self._change([(run, run.first_offset, run.last_offset, self._state_after_release(run)) for run in runs])
+        return self._change([(run, self._state_after_release(run)) for run in runs])
 
     def _state_after_release(self, run: Run) -> RecordState:
         return AVAILABLE if run.delivery_count < self.settings.delivery_count_limit else self._state_after_failure()
@@ -386,16 +390,16 @@ class SharePartition:
         found = [run for one in runs for run in self._runs.between(one.first_offset, one.last_offset)]
         waiting = [run for run in found if run.state is ARCHIVING and run.change is None]
         state = ACKNOWLEDGED if are_written else ARCHIVED
-        self._change([(run, run.first_offset, run.last_offset, state) for run in waiting])
+        self._change([(run, state) for run in waiting])
 
-    def _change(self, decided: Sequence[tuple[Run, int, int, RecordState]]) -> int | None:
-        """Schedule state changes for offset ranges, and return the number of the write that persists them."""
+    def _change(self, decided: Sequence[tuple[Run, RecordState]]) -> int | None:
+        """Schedule state changes of runs, and return the number of the write that persists them."""
         if not decided:
             return None
         number = self._write_number
-        for run, first, last, state in decided:
-            self._runs.put(Run(first, last, *run[2:-1], Change(number, state)))
-            self._changed.append((first, last))
+        for run, state in decided:
+            self._runs.put(replace(run, change=Change(number, state)))
+            self._changed.append((run.first_offset, run.last_offset))
         self.has_changes = True
         return number
 
@@ -420,7 +424,7 @@ class SharePartition:
         self._release([run for run in due if run.state is ACQUIRED])
         for run in due:
             if run.state is AVAILABLE:
-                self._runs.put(run._replace(deadline_ms=0))
+                self._runs.put(replace(run, deadline_ms=0))
 
     # Writes to the share coordinator
 
@@ -468,7 +472,7 @@ class SharePartition:
                     self._runs.put(completed(run.first_offset, run.last_offset))
                     discarded += [run] if state is ARCHIVED else []
                 else:
-                    self._runs.put(run := run._replace(state=state, member_id="", deadline_ms=0, change=None))
+                    self._runs.put(run := replace(run, state=state, member_id="", deadline_ms=0, change=None))
                     if state is AVAILABLE:
                         self._begin_backoff(run, now_ms)
         self.forget_before(self._runs.start_offset)
@@ -477,8 +481,8 @@ class SharePartition:
     def _reverted(self, run: Run, now_ms: int) -> Run:
         if run.state is ARCHIVING and run.change is not None:  # its dead letter is written: only retry the state write
             self._changed.append((run.first_offset, run.last_offset))
-            return run._replace(change=run.change._replace(write=self._write_number))
-        return run._replace(deadline_ms=max(run.deadline_ms, now_ms + RETRY_MS), is_rejected=False, change=None)
+            return replace(run, change=Change(self._write_number, run.change.state))
+        return replace(run, deadline_ms=max(run.deadline_ms, now_ms + RETRY_MS), is_rejected=False, change=None)
 
 
 def _continues(batches: Sequence[FetchedBatch], index: int, end_offset: int) -> bool:

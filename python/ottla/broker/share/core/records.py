@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from bisect import bisect_left, insort
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from enum import IntEnum
-from typing import Final, NamedTuple, TypeVar
+from typing import Final
 
-T = TypeVar("T")
+from msgspec import Struct
+from msgspec.structs import replace
 
 DELIVERY_COUNT_MAX: Final = 2**15 - 1
 
@@ -32,7 +33,7 @@ class RecordState(IntEnum):
 AVAILABLE, ACQUIRED, ACKNOWLEDGED, ARCHIVING, ARCHIVED = RecordState
 
 
-class Change(NamedTuple):
+class Change(Struct, frozen=True, gc=False):
     """A pending state change, which takes effect once the share coordinator has persisted it."""
 
     write: int
@@ -41,7 +42,7 @@ class Change(NamedTuple):
     """ARCHIVED discards the records. ACKNOWLEDGED completes them otherwise, which includes by a dead letter."""
 
 
-class Run(NamedTuple):
+class Run(Struct, frozen=True, gc=False):
     """An inclusive range of offsets whose records are in the same state."""
 
     first_offset: int
@@ -70,7 +71,7 @@ class Run(NamedTuple):
 
     def cut(self, first_offset: int, last_offset: int) -> Run:
         """Return a run with the same state and different offsets."""
-        return Run(first_offset, last_offset, *self[2:])
+        return replace(self, first_offset=first_offset, last_offset=last_offset)
 
     def is_held_by(self, member_id: str) -> bool:
         return self.state is ACQUIRED and self.change is None and self.member_id == member_id
@@ -116,14 +117,16 @@ class Runs:
 
     def next_free(self, offset: int) -> Run | None:
         """Return the first free run that ends at or after an offset."""
-        i = bisect_left(self._free, offset)
-        return self._runs[bisect_left(self._lasts, self._free[i])] if i < len(self._free) else None
+        free = self._free
+        if not free or free[-1] < offset:
+            return None
+        return self._runs[bisect_left(self._lasts, free[bisect_left(free, offset)])]
 
     def between(self, first_offset: int, last_offset: int) -> list[Run]:
         """Return the runs that overlap an inclusive range, clipped to that range."""
         begin = bisect_left(self._lasts, first_offset)
         found = self._runs[begin : bisect_left(self._lasts, last_offset, begin) + 1]
-        if not found or found[0].first_offset > last_offset:
+        if not found or found[0].first_offset > last_offset or first_offset > last_offset:
             return []
         if found[0].first_offset < first_offset:
             found[0] = found[0].cut(first_offset, found[0].last_offset)
@@ -142,15 +145,15 @@ class Runs:
         new = [run]
         if first > self.start_offset:
             before = runs[begin]
-            if before[2:] == run[2:]:
+            if before.member_id == run.member_id and before.cut(first, last) == run:
                 run = new[0] = run.cut(before.first_offset, last)
             elif before.last_offset < first:
                 begin += 1
             else:
                 new.insert(0, before.cut(before.first_offset, first - 1))
-        if end < len(runs):
+        if last + 1 < self.end_offset:
             after = runs[end]
-            if after[2:] == run[2:]:
+            if after.member_id == run.member_id and after.cut(run.first_offset, last) == run:
                 new[-1] = run.cut(run.first_offset, after.last_offset)
             elif after.first_offset > last:
                 end -= 1
@@ -160,40 +163,18 @@ class Runs:
 
     def _splice(self, begin: int, end: int, new: list[Run]) -> None:
         """Replace the runs at a range of indexes."""
-        counts, free = self.counts, self._free
-        for first, last, state, _, _, _, deadline_ms, _, _ in self._runs[begin:end]:
-            counts[state] -= last - first + 1
-            if state is AVAILABLE and not deadline_ms:
-                del free[bisect_left(free, last)]
-        lasts = []
-        for first, last, state, _, _, _, deadline_ms, _, _ in new:
-            counts[state] += last - first + 1
-            lasts.append(last)
-            if state is AVAILABLE and not deadline_ms:
-                insort(free, last)
+        counts, lasts = self.counts, []
+        for run in self._runs[begin:end]:
+            counts[run.state] -= run.last_offset - run.first_offset + 1
+            if run.state is AVAILABLE and not run.deadline_ms:
+                del self._free[bisect_left(self._free, run.last_offset)]
+        for run in new:
+            counts[run.state] += run.last_offset - run.first_offset + 1
+            lasts.append(run.last_offset)
+            if run.state is AVAILABLE and not run.deadline_ms:
+                insort(self._free, run.last_offset)
         self._runs[begin:end], self._lasts[begin:end] = new, lasts
         self.end_offset = self._lasts[-1] + 1 if self._lasts else self.start_offset
-
-    def within(self, ranges: Iterable[tuple[int, int, T]]) -> Iterator[tuple[Run, int, int, T]]:
-        """Like `between`, for many ascending, non-overlapping ranges that each carry a value.
-
-        Yields:
-            The unclipped run, the first and last offset of its overlap with a range, and that range's value.
-        """
-        runs, i = self._runs, -1
-        for first, last, value in ranges:
-            if first > last:
-                continue
-            # Usually the range starts in this run or the next.
-            if i < 0 or (i + 1 < len(runs) and runs[i + 1].last_offset < first):
-                i = bisect_left(self._lasts, first)
-            elif i < len(runs) and runs[i].last_offset < first:
-                i += 1
-            while i < len(runs) and (run := runs[i]).first_offset <= last:
-                yield run, max(run.first_offset, first), min(run.last_offset, last), value
-                if run.last_offset > last:
-                    break
-                i += 1
 
     def forget_before(self, offset: int) -> None:
         """Advance the start offset, possibly past the end offset, and further if completed records follow."""

@@ -7,7 +7,8 @@ from __future__ import annotations
 
 import uuid
 from collections import Counter
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Iterable
+from itertools import filterfalse
 from typing import Final, NamedTuple
 
 from msgspec import Struct, field
@@ -75,8 +76,10 @@ class ShareSession(Struct):
             among: Return only those of these partitions that are in the session.
         """
         numbers = self.partitions
-        found = numbers if among is None else (at for at in among if at in numbers)
-        return sorted(found, key=lambda at: (numbers[at] - self.fetch_count) % len(numbers))
+        found = list(numbers if among is None else filter(numbers.__contains__, among))
+        if len(found) > 1:
+            found.sort(key=lambda at: (numbers[at] - self.fetch_count) % len(numbers))
+        return found
 
 
 class ShareSessions:
@@ -120,8 +123,8 @@ class ShareSessions:
         *,
         connection_id: int,
         owner: str,
-        wanted: Iterable[TopicPartition],
-        forgotten: Iterable[TopicPartition],
+        wanted: Collection[TopicPartition],
+        forgotten: Collection[TopicPartition],
         acknowledges: bool,
         partitions_max: int,
     ) -> ShareSession:
@@ -145,16 +148,17 @@ class ShareSessions:
                 raise KafkaError(ErrorCode.INVALID_REQUEST, TOO_MANY)
             return self._begin(key, begun)
         session = self._checked(key, epoch)
-        if epoch != FINAL_EPOCH:
-            added = dict.fromkeys(wanted)
-            before, growth = len(session.partitions), sum(at not in session.partitions for at in added)
-            if before + growth > partitions_max:
-                raise KafkaError(ErrorCode.INVALID_REQUEST, TOO_MANY)
-            self._free_partitions(session.owner, growth)
-            self._bump_epoch(session)
-            session.fetch_count += 1
+        if epoch == FINAL_EPOCH:
+            return session
+        added, before = dict.fromkeys(filterfalse(session.partitions.__contains__, wanted)), len(session.partitions)
+        if before + len(added) > partitions_max:
+            raise KafkaError(ErrorCode.INVALID_REQUEST, TOO_MANY)
+        if added or forgotten:
+            self._free_partitions(session.owner, len(added))
             session.update(added, forgotten)
             self._partition_count += len(session.partitions) - before
+        self._bump_epoch(session)
+        session.fetch_count += 1
         return session
 
     def acknowledge(self, key: SessionKey, epoch: int) -> ShareSession:

@@ -17,6 +17,8 @@ from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 from typing import Any, Final, TypeAlias, TypeVar
 
+from msgspec.structs import replace
+
 from ottla._protocol.messages import (
     delete_share_group_state,
     initialize_share_group_state,
@@ -359,7 +361,7 @@ class ShareCoordinatorMachine:
         oldest_ms = now.wall_ms - self.config.cold_partition_snapshot_interval_ms
         cold: list[CoordinatorRecord] = [
             records.snapshot(
-                key, state._replace(snapshot_epoch=state.snapshot_epoch + 1, write_timestamp_ms=now.wall_ms)
+                key, replace(state, snapshot_epoch=state.snapshot_epoch + 1, write_timestamp_ms=now.wall_ms)
             )
             for key, state in self._states.items()
             if state.write_timestamp_ms <= oldest_ms
@@ -387,7 +389,8 @@ def _with_error(result: R, error: KafkaError) -> R:
 
 
 def _snapshot_over(before: ShareState | None, state: ShareState, offset: int) -> ShareState:
-    return state._replace(
+    return replace(
+        state,
         # Every snapshot resets the count. Kafka resets it only when it reaches the snapshot threshold.
         update_count=0,
         leader_epoch_max=max(state.leader_epoch, 0 if before is None else before.leader_epoch_max),
@@ -399,9 +402,10 @@ def _snapshot_over(before: ShareState | None, state: ShareState, offset: int) ->
 def _updated(before: ShareState | None, change: ShareState, offset: int) -> ShareState:
     if before is None:
         # The snapshot is missing, which only outside interference can cause. Use the update as it is.
-        return change._replace(update_count=1, leader_epoch_max=change.leader_epoch, snapshot_offset=offset)
+        return replace(change, update_count=1, leader_epoch_max=change.leader_epoch, snapshot_offset=offset)
     start_offset = before.start_offset if change.start_offset == NO_OFFSET else change.start_offset
-    return before._replace(
+    return replace(
+        before,
         leader_epoch=before.leader_epoch if change.leader_epoch == NO_EPOCH else change.leader_epoch,
         start_offset=start_offset,
         delivery_complete_count=change.delivery_complete_count,

@@ -4,9 +4,11 @@ Source: Apache Kafka's `ShareSnapshotKey/Value` and `ShareUpdateKey/Value` schem
 """
 
 import uuid
-from typing import Annotated, Final, NamedTuple
+from itertools import starmap
+from typing import Annotated, Final
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from ottla._protocol.schema import Int8, Int16, Int32, Int64, Wire
 from ottla.broker.coordinator.core.record_schema import RecordCodec, RecordType
@@ -17,7 +19,7 @@ SNAPSHOT: Final = 0
 UPDATE: Final = 1
 
 
-class RecordContent(NamedTuple):
+class RecordContent(Struct, frozen=True, gc=False):
     """A decoded record."""
 
     kind: int
@@ -27,17 +29,17 @@ class RecordContent(NamedTuple):
     """None in a tombstone. An update sets only the fields of `_UpdateValue`."""
 
 
-class _SnapshotKey(Struct, frozen=True, kw_only=True):
+class _SnapshotKey(Struct, frozen=True):
     group_id: str
     topic_id: uuid.UUID | None
     partition: Int32
 
 
-class _UpdateKey(_SnapshotKey, frozen=True, kw_only=True):
+class _UpdateKey(_SnapshotKey, frozen=True):
     """The same fields under another record kind."""
 
 
-class _StateBatch(Struct, frozen=True, kw_only=True):
+class _StateBatch(Struct, frozen=True):
     first_offset: Int64
     last_offset: Int64
     delivery_state: Int8
@@ -80,7 +82,7 @@ def snapshot(key: SharePartition, state: ShareState) -> CoordinatorRecord:
         batches=_batches(state),
         delivery_complete_count=state.delivery_complete_count,
     )
-    return _CODEC.record(_SnapshotKey(**key._asdict()), value, content=RecordContent(SNAPSHOT, key, state))
+    return _CODEC.record(_SnapshotKey(*key), value, content=RecordContent(SNAPSHOT, key, state))
 
 
 def update(key: SharePartition, state: ShareState) -> CoordinatorRecord:
@@ -92,12 +94,12 @@ def update(key: SharePartition, state: ShareState) -> CoordinatorRecord:
         batches=_batches(state),
         delivery_complete_count=state.delivery_complete_count,
     )
-    return _CODEC.record(_UpdateKey(**key._asdict()), value, content=RecordContent(UPDATE, key, state))
+    return _CODEC.record(_UpdateKey(*key), value, content=RecordContent(UPDATE, key, state))
 
 
 def tombstone(key: SharePartition) -> CoordinatorRecord:
     """Build the record that deletes the state of a share partition."""
-    return _CODEC.record(_SnapshotKey(**key._asdict()), None, content=RecordContent(SNAPSHOT, key, None))
+    return _CODEC.record(_SnapshotKey(*key), None, content=RecordContent(SNAPSHOT, key, None))
 
 
 def decode(key: bytes, value: bytes | None) -> RecordContent | int:
@@ -128,8 +130,8 @@ def _state(value: _SnapshotValue | _UpdateValue) -> ShareState:
     )
     if isinstance(value, _UpdateValue):
         return state
-    return state._replace(create_timestamp_ms=value.create_timestamp_ms, write_timestamp_ms=value.write_timestamp_ms)
+    return replace(state, create_timestamp_ms=value.create_timestamp_ms, write_timestamp_ms=value.write_timestamp_ms)
 
 
 def _batches(state: ShareState) -> tuple[_StateBatch, ...]:
-    return tuple(_StateBatch(**batch._asdict()) for batch in state.batches)
+    return tuple(starmap(_StateBatch, state.batches))

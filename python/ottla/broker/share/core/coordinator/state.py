@@ -11,6 +11,8 @@ from itertools import pairwise
 from operator import itemgetter
 from typing import Final, NamedTuple
 
+from msgspec import Struct
+
 NO_OFFSET: Final = -1
 """A start offset that is not known yet, or is to stay unchanged."""
 NO_EPOCH: Final = -1
@@ -59,7 +61,7 @@ class StateBatch(NamedTuple):
     delivery_count: int
 
 
-class ShareState(NamedTuple):
+class ShareState(Struct, frozen=True, gc=False):
     """The state of a share partition (Kafka's `ShareGroupOffset`, plus the shard's bookkeeping)."""
 
     snapshot_epoch: int
