@@ -46,12 +46,16 @@ def restore(
     is_dry_run: Annotated[
         bool, typer.Option("--dry-run", help="Print what would be restored and lost, and write nothing.")
     ] = False,
+    accepts_job_loss: Annotated[
+        bool, typer.Option("--accept-job-loss", help="With --at, succeed although a queue may lack jobs.")
+    ] = False,
     as_json: AsJson = False,
 ) -> None:
     """Rebuild a cluster from its bucket, as one node: topics, settings, ACLs, users, offsets, schemas, connectors.
 
     Without --at, the new node takes the bucket over, and the old cluster can no longer write to it. With --at, the
-    records are copied to the data directory, and the bucket is left as it is.
+    records are copied to the data directory, and the bucket is left as it is. The exit status is then 1 if a job queue
+    may lack jobs that were unfinished at that time.
 
     Example: ottla restore s3://backups/prod --data-dir ./data
     """
@@ -68,9 +72,22 @@ def restore(
         restored = restoring.restore(url, data_dir, node_id=node_id, at_ms=at_ms, progress=Progress(print_notice))
     if as_json:
         print_json(asdict(restored))
-        return
-    if is_dry_run:
-        cluster = f"cluster {restored.cluster_id}, and fence the old one" if at is None else "into a new cluster"
+    else:
+        _print_outcome(restored, None if is_dry_run else data_dir, is_past=at is not None)
+    if restored.incomplete_queues:
+        print_notice(
+            f"unfinished or delayed jobs of these queues may be lost: {', '.join(restored.incomplete_queues)}. "
+            "A queue keeps them all if it is diskless or has ottla.backup.enable=true"
+        )
+        if at is not None and not accepts_job_loss:
+            print_notice("the exit status is 1 for that reason alone. To accept the loss, add --accept-job-loss")
+            raise typer.Exit(1)
+
+
+def _print_outcome(restored: Restored, data_dir: Path | None, *, is_past: bool) -> None:
+    """Print the report of a restore, or without a directory that of a dry run."""
+    if data_dir is None:
+        cluster = "into a new cluster" if is_past else f"cluster {restored.cluster_id}, and fence the old one"
         print(f"Dry run: nothing was written. This would restore {cluster}. Topics: {len(restored.topics)}.")
     else:
         print(f"Restored cluster {restored.cluster_id} into {data_dir}. Topics: {len(restored.topics)}.")
@@ -78,7 +95,7 @@ def restore(
     _print_warnings(restored)
     secure = ["--secure"] * restored.is_secured
     options = (word for name, value in restored.broker_settings.items() for word in ("--set", f"{name}={value}"))
-    if not is_dry_run:
+    if data_dir is not None:
         print(f"Start it: {shlex.join(['ottla', 'serve', '--data-dir', str(data_dir), *secure, *options])}")
 
 

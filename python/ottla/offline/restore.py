@@ -40,6 +40,7 @@ from ottla.broker.config.bucket import (
     tiering_changes,
     tiering_epoch,
 )
+from ottla.broker.config.queues import keeps_past
 from ottla.broker.coordinator.core.partitioning import partition_of
 from ottla.broker.metadata.core.held_records import AccessControlEntryRecord
 from ottla.broker.metadata.core.history import FORK, FORK_POINTS, ForkPoint, unused_producer_id, with_fork_point
@@ -77,6 +78,7 @@ from ottla.offline.restore_records import (
     read_past,
     read_tails,
     read_until,
+    rewind,
     tail_of,
 )
 from ottla.offline.restore_repair import Repairs, repair
@@ -425,11 +427,14 @@ async def _read_records(
         return True
 
     async def read(partition: StoredPartition) -> bool:
-        folder, cut, past = partition.folder, None, []
+        folder, cut, past, is_whole = partition.folder, None, list[str](), None
         await partition.add_tail(tail_of(folder, tails))
         if at_ms is not None:
             cut = Cut(at_ms, arrivals[folder.topic_id, folder.index], has_broker_timestamps=is_internal(name))
-            past = await read_past(folder, at_ms) if is_service else []
+            if keeps_past(name, topic.config):
+                past, is_whole = await rewind(folder, at_ms, arrivals[folder.topic_id, folder.index])
+            elif is_service:
+                past = await read_past(folder, at_ms)
         is_copied = directory is not None and (at_ms is not None or not is_diskless(topic.config))
         local = LocalLog(directory / f"{name}-{folder.index}", folder) if directory and is_copied else None
 
@@ -455,11 +460,11 @@ async def _read_records(
         if local is not None:
             local.close(end_offset)
         has_records = end_offset > folder.manifest.start_offset
-        if at_ms is not None and late_offset is None and partition.may_lack_tail:
-            topic.is_incomplete = True
-        if at_ms is not None and _has_shrunk(folder.manifest, at_ms, has_records, None if past else late_offset):
-            topic.is_incomplete = True
-        topic.is_incomplete |= at_ms is not None and folder.manifest.tiering_epoch > tiering_epoch(topic.config)
+        if at_ms is not None:
+            if is_whole is None:
+                is_whole = not _has_shrunk(folder.manifest, at_ms, has_records, None if past else late_offset)
+            topic.is_incomplete |= not is_whole or (late_offset is None and partition.may_lack_tail)
+            topic.is_incomplete |= folder.manifest.tiering_epoch > tiering_epoch(topic.config)
         return has_records
 
     has_records = await concurrently(read, await StoredPartition.read_all(topic.folders), 4)
@@ -537,6 +542,7 @@ def _describe(plan: _Plan, *, is_past: bool) -> None:
         )
         restored.by_topic.append(report)
     restored.topics, restored.replicated_topics = list(topics), sorted(replicated_topics(plan.image) & topics.keys())
+    restored.find_incomplete_queues({name: topic.config for name, topic in topics.items()})
     restored.topic_settings = {name: topic.kept for name, topic in topics.items() if topic.kept}
     restored.acls = len(plan.image.records_by_key(AccessControlEntryRecord))
     restored.by_group = plan.state.groups(plan.ends())

@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Final, TypeAlias
 
 import trio
+from msgspec.structs import replace
 
 from ottla._native import RemoteChunk, decode_batches
 from ottla._objects.store import Listed, ObjectMissing
@@ -22,6 +23,7 @@ from ottla.broker.remote.core import layout
 from ottla.broker.remote.core.manifest import Arrival
 from ottla.broker.remote.core.wal import Entry, Piece, continuation
 from ottla.broker.remote.folder import Folder
+from ottla.broker.remote.janitor import HISTORY_MS
 from ottla.broker.remote.past import PRECISION_MS, SavedArrivals
 from ottla.broker.remote.wal_reader import READS_MAX, Claim, read_object
 from ottla.broker.storage.data_dirs import kafka_uuid, sync_directory
@@ -34,6 +36,8 @@ Tails: TypeAlias = Mapping[At, Mapping[tuple[int, int], Sequence[Piece[RemoteChu
 
 SEGMENT_BYTES: Final = 256 << 20
 RECENT_OBJECTS: Final = 32
+MOVE_MARGIN_MS: Final = 3 * PRECISION_MS
+"""A job that left a partition this long before the time is before the cut of the partition that it entered."""
 _HEADER: Final = struct.Struct(">qii5xhi8xq")
 """A batch's base offset, length, leader epoch, attributes, last offset delta and greatest timestamp."""
 _LENGTH_END: Final = 12
@@ -88,12 +92,13 @@ async def read_arrivals(bucket: Bucket, folders: Sequence[Folder], at_ms: int | 
                 if at_ms is not None and samples[-1].wall_ms > at_ms:
                     wanted.discard((topic_id, index))
 
-    found = await bucket.list("arrivals")
-    wanted = {at for at, samples in arrivals.items() if samples and at_ms is not None and samples[0].wall_ms > at_ms}
+    found, wanted = await bucket.list("arrivals"), set[At]()
     if at_ms is None:
         await concurrently(read, found[-RECENT_OBJECTS:], READS_MAX)
     else:
-        later = [each for each in found if layout.leading_number(each.key.split("/")[1]) >= at_ms]
+        from_ms = at_ms - MOVE_MARGIN_MS
+        wanted |= {at for at, samples in arrivals.items() if samples and samples[0].wall_ms > from_ms}
+        later = [each for each in found if layout.leading_number(each.key.split("/")[1]) >= from_ms]
         for start in range(0, len(later), RECENT_OBJECTS):
             if wanted:
                 await concurrently(read, later[start : start + RECENT_OBJECTS], READS_MAX)
@@ -172,9 +177,34 @@ def _verified(content: memoryview) -> bytes:
 
 
 async def read_past(folder: Folder, at_ms: int) -> list[str]:
-    """Return the keys of the batches that compactions after a time have found, oldest first."""
+    """Return the keys of the batches that were put into `past` after a time, oldest first."""
     found = await folder.bucket.list(layout.past_folder(folder.topic_id, folder.index))
     return [each.key for each in found if layout.leading_number(each.key.rpartition("/")[2]) > at_ms]
+
+
+async def rewind(folder: Folder, at_ms: int, arrivals: Sequence[Arrival]) -> tuple[list[str], bool]:
+    """Lower a manifest's start offset to that of a time, or further, for a topic that `keeps_past`.
+
+    Returns:
+        The keys of the batches before its rows, and whether no record of that time is missing.
+    """
+    manifest, by_ms = folder.manifest, at_ms - MOVE_MARGIN_MS
+    if manifest.trimmed_ms <= by_ms or not manifest.start_offset:
+        return [], bool(manifest.counter)
+    rows = manifest.trimmed + manifest.rows
+    first_offset = min([manifest.start_offset, *(row.base_offset for row in rows[:1])])
+    spans = {key: offsets for key in await read_past(folder, by_ms) if (offsets := layout.trimmed_offsets(key))}
+    keys = sorted(spans, key=lambda key: spans[key].stop)
+    for key in reversed(keys):
+        first_offset = spans[key].start if first_offset - 1 in spans[key] else first_offset
+    if known := [each for each in arrivals if each.wall_ms <= by_ms and each.start_offset >= 0]:
+        wanted = min(max(known).start_offset, manifest.start_offset)
+    elif first_offset < manifest.start_offset and by_ms > wall_ms() - HISTORY_MS:
+        wanted = min([first_offset, *(offsets.start for offsets in spans.values())])
+    else:
+        wanted = 0
+    folder.manifest = replace(manifest, start_offset=(start_offset := max(first_offset, wanted)), rows=rows)
+    return [key for key in keys if spans[key].stop > start_offset], first_offset <= wanted
 
 
 async def read_until(

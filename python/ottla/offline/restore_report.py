@@ -12,6 +12,7 @@ from typing import Final
 
 from ottla._common.topics import CONSUMER_OFFSETS, TRANSACTION_STATE, is_internal
 from ottla._native import decode_batches
+from ottla.broker.config.queues import delay_target, queue_group
 from ottla.broker.coordinator.core.record_schema import MalformedRecord
 from ottla.broker.coordinator.core.replaying import to_replay
 from ottla.broker.coordinator.core.shard import LoadedRecord, TransactionMarker
@@ -76,6 +77,8 @@ class Restored:
     """Those of `topics` that lack the records that were not uploaded yet."""
     incomplete_topics: list[str] = field(default_factory=list)
     """With a time, those of `topics` from which compaction, retention or deletion may have removed records since."""
+    incomplete_queues: list[str] = field(default_factory=list)
+    """The job queues that may lack unfinished or delayed jobs."""
     by_topic: list[TopicReport] = field(default_factory=list)
     by_group: list[GroupReport] = field(default_factory=list)
     by_application: list[ApplicationReport] = field(default_factory=list)
@@ -97,6 +100,13 @@ class Restored:
     lowered_offsets: int = 0
     aborted_transactions: int = 0
     """Counted per partition. A dry run leaves this 0."""
+
+    def find_incomplete_queues(self, configs: Mapping[str, Mapping[str, str]]) -> None:
+        """Set `incomplete_queues` from the reports of the topics, given their settings."""
+        tiered = (each.topic for each in self.by_topic if each.loses and each.topic in self.tiered_topics)
+        lacking = {*self.empty_topics, *self.incomplete_topics, *tiered}
+        queues = {name if queue_group(configs[name]) else delay_target(configs[name]) for name in lacking}
+        self.incomplete_queues = sorted(queues - {""})
 
 
 def _member(data: bytes, name: str) -> object:

@@ -9,7 +9,7 @@ from collections.abc import Callable, Mapping
 from typing import Any, Final
 
 from ottla._common.queues import DELAY_PARTITIONS, DELAY_SUFFIX, DELAY_TARGET, QUEUE_GROUP, QUEUE_MAX_BYTES, delay_topic
-from ottla._common.topics import BACKUP, is_internal
+from ottla._common.topics import BACKUP, SHARE_GROUP_STATE, is_internal
 from ottla._config.definition import InvalidConfig
 from ottla.broker.config.bucket import TIERED, UNCLEAN, is_backed_up, is_diskless, is_in_bucket, is_leaving
 from ottla.broker.config.topic import TOPIC_KEYS
@@ -109,6 +109,11 @@ def needs_backup(queue: str, of_queue: Mapping[str, str], of_delay_topic: Mappin
     """
     uses_bucket = is_in_bucket(of_queue) or is_backed_up(queue, of_queue) or is_in_bucket(of_delay_topic)
     return uses_bucket and not is_diskless(of_delay_topic)
+
+
+def keeps_past(topic: str, overrides: Mapping[str, str]) -> bool:
+    """Return whether a topic deletes records as jobs progress, which a restore to an earlier time needs again."""
+    return topic == SHARE_GROUP_STATE or bool(queue_group(overrides) or delay_target(overrides))
 
 
 def _pinned(overrides: Mapping[str, str]) -> dict[str, str]:

@@ -1,4 +1,4 @@
-"""What a restore to an earlier time needs: when records arrived, and what compaction has removed from backed-up topics.
+"""What a restore to an earlier time needs: when records arrived, and what was removed from backed-up topics and queues.
 
 A batch's timestamp is its producer's claim. So a leader samples the high watermarks of its busy partitions, and
 writes the samples to one object every `SAVE_S`. Each manifest has its partition's latest ones too, so a crash
@@ -21,7 +21,7 @@ from ottla._native import Partition, RemoteChunk
 from ottla._objects.store import StoreError
 from ottla.broker.clock import wall_ms
 from ottla.broker.observability.event_log import EventLog
-from ottla.broker.remote.bucket import Bucket
+from ottla.broker.remote.bucket import Bucket, concurrently
 from ottla.broker.remote.context import Context
 from ottla.broker.remote.core import layout
 from ottla.broker.remote.core.manifest import ARRIVALS_MAX, Arrival, Row
@@ -98,21 +98,21 @@ class Arrivals:
         return list(sampled.samples)[-ARRIVALS_MAX:]
 
     def _sample(self, sampled: _Sampled) -> bool:
-        """Add a sample, and return True, if the high watermark has moved."""
+        """Add a sample, and return True, if the high watermark or the log start offset has moved."""
         offsets, samples, now_ms = sampled.partition.offsets(), sampled.samples, wall_ms()
         if offsets.leader_epoch != sampled.epoch:
             return False
         if not samples:
             if sampled.partition.is_held:
                 return False
-        elif offsets.high_watermark <= samples[-1].offset:
+        elif offsets.high_watermark <= samples[-1].offset and offsets.log_start_offset <= samples[-1].start_offset:
             return False
         else:
             if sampled.is_quiet and now_ms - NOTICE_MS > samples[-1].wall_ms:
                 samples.append(samples[-1]._replace(wall_ms=now_ms - NOTICE_MS))
             self._unsaved[sampled] = None
             self._has_unsaved.set()
-        samples.append(Arrival(now_ms, sampled.epoch, offsets.high_watermark))
+        samples.append(Arrival(now_ms, sampled.epoch, offsets.high_watermark, offsets.log_start_offset))
         return True
 
     async def run(self) -> None:
@@ -158,6 +158,16 @@ class Arrivals:
             except StoreError as error:
                 log.error("bucket_upkeep_failed", url=bucket.store.url, reason=str(error))
             await trio.sleep(PRUNE_S)
+
+
+async def archive(bucket: Bucket, folder: Folder, rows: Sequence[Row]) -> None:
+    """Copy the batches of consecutive deleted rows to one object in `past`. Raises `StoreError` if one is missing."""
+    batches, offset = bytearray(), rows[0].base_offset
+    for row, chunks in zip(rows, await concurrently(partial(folder.chunks, bucket), rows, 8), strict=True):
+        batches += b"".join(chunk.batches(offset) for chunk in chunks)  # a merged row may overlap the one before
+        offset = row.end_offset
+    key = layout.trimmed_key(folder.topic_id, folder.index, wall_ms(), range(rows[0].base_offset, offset))
+    await bucket.put(key, bytes(batches))
 
 
 class Past:

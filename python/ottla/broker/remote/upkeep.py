@@ -21,12 +21,14 @@ from ottla._native import RemoteStatus
 from ottla._objects.store import StoreError
 from ottla.broker.clock import wall_ms
 from ottla.broker.config import LogConfig
+from ottla.broker.config.queues import keeps_past
 from ottla.broker.remote.bucket import concurrently
 from ottla.broker.remote.compaction import Rewritten, compact, merge
 from ottla.broker.remote.context import Context
 from ottla.broker.remote.core import policy
 from ottla.broker.remote.core.manifest import Manifest
 from ottla.broker.remote.core.schedule import inherited_age_s
+from ottla.broker.remote.past import archive
 from ottla.broker.remote.view import ReplicaView
 from ottla.broker.threads import in_thread
 from ottla.errors import KafkaError
@@ -85,7 +87,8 @@ class Upkeep:
                 await trio.sleep(next(delays_s))
                 continue
             delays_s, manifest, status = backoff(RETRY_S, RETRY_MAX_S), self._folder.manifest, replica.remote.status()
-            has_work = manifest.garbage or status.pending_bytes or status.high_watermark > manifest.start_offset
+            has_records = status.pending_bytes or status.high_watermark > manifest.start_offset
+            has_work = has_records or manifest.garbage or manifest.trimmed
             rest_s = context.interval_s if has_work else max(sweep_s - trio.current_time(), 0)
             rest_s = min(rest_s, max(replica.tail.due_s - trio.current_time(), TAIL_REST_S))
             await replica.rest(0 if has_changed else rest_s)
@@ -107,6 +110,7 @@ class Upkeep:
         status = await replica.delete_local_segments()
         await self._date_inherited_tail(status)
         manifest = before = folder.manifest
+        keeps = keeps_past(replica.topic, replica.with_settings(manifest).config)
         wants_tail = self._wants_tail(status, config)
         target = policy.upload_target(manifest, status, is_diskless=replica.is_diskless, wants_tail=wants_tail)
         can_upload = target > manifest.end_offset and not config.remote_log_copy_disable
@@ -118,14 +122,21 @@ class Upkeep:
             retained = min(
                 policy.retained_from(manifest, status, config, wall_ms()), replica.partition.retention_limit()
             )
-            manifest = manifest.starting_at(max(retained, manifest.start_offset), wall_ms())
+            manifest = manifest.starting_at(max(retained, manifest.start_offset), wall_ms(), keeps_past=keeps)
             if manifest is before and self._is_rewrite_due(manifest):
                 self._may_rewrite.set()
         if can_upload and manifest is before:
             self._retention_due_s = min(self._retention_due_s, trio.current_time() + context.interval_s)
             manifest = await self._upload(manifest, target)
             # The bytes that were just uploaded must not count twice, so only DeleteRecords applies in this round.
-            manifest = manifest.starting_at(min(status.log_start_offset, manifest.end_offset), wall_ms())
+            start_offset = min(status.log_start_offset, manifest.end_offset)
+            manifest = manifest.starting_at(start_offset, wall_ms(), keeps_past=keeps)
+        if manifest.trimmed and (count := policy.rows_to_archive(manifest, wall_ms())):
+            try:
+                await archive(context.cache.bucket, folder, manifest.trimmed[:count])
+            except StoreError as error:  # a restore reports the gap, and uploads must go on
+                replica.report(error)
+            manifest = manifest.without_trimmed(count, wall_ms())
         due = [name for name, since_ms in before.garbage if wall_ms() - since_ms >= context.delete_delay_ms]
         if deleted := await self._delete(due):
             manifest = replace(manifest, garbage=tuple(each for each in manifest.garbage if each[0] not in deleted))

@@ -11,6 +11,7 @@ wal/<node>-<random>/<number>                          new batches of all diskles
 tails/<generation>-<writer>/<number>                  new batches of all backed-up partitions of one broker
 arrivals/<time>-<node>                                the high watermarks of one broker's partitions, up to that time
 past/<topic id>/<partition>/<time>-<offset>           batches of a backed-up partition, as a compaction found them then
+past/<topic id>/<partition>/<time>-<offset>-<end>     batches that a partition of a job queue had deleted by then
 fences/<node>-<random>                                empty: that write-ahead log is closed for ever
 deleted/<topic id>[-<generation>]                     empty: that generation, or 0, has deleted the topic
 ```
@@ -131,6 +132,16 @@ def arrivals_key(wall_ms: int, node_id: int) -> str:
 
 def past_folder(topic_id: uuid.UUID, index: int) -> str:
     return f"past/{topic_id.hex}/{index}"
+
+
+def trimmed_key(topic_id: uuid.UUID, index: int, wall_ms: int, offsets: range) -> str:
+    return f"{past_folder(topic_id, index)}/{wall_ms:015}-{offsets.start:020}-{offsets.stop:020}"
+
+
+def trimmed_offsets(key: str) -> range:
+    """Return the offsets in an object of `past`, or none if a compaction wrote it."""
+    match = re.search(r"/[0-9]+-([0-9]+)-([0-9]+)$", key)
+    return range(int(match[1]), int(match[2])) if match else range(0)
 
 
 def leading_number(name: str) -> int:

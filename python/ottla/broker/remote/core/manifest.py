@@ -18,11 +18,13 @@ Aborted: TypeAlias = tuple[int, int, int, int]
 
 
 class Arrival(NamedTuple):
-    """A partition's high watermark at a time on its leader's clock."""
+    """A partition's high watermark and log start offset at a time on its leader's clock."""
 
     wall_ms: int
     leader_epoch: int
     offset: int
+    start_offset: int = -1
+    """-1 if it is unknown."""
 
 
 class Chunk(NamedTuple):
@@ -124,6 +126,8 @@ class Manifest(Struct, frozen=True, kw_only=True):
     """The name and end offset of each immutable page of old rows."""
     rows: tuple[Row, ...] = ()
     """In memory, all rows. In the bucket, those after the last page."""
+    trimmed: tuple[Row, ...] = ()
+    """The rows before `rows` that a restore to an earlier time needs, until they are copied to the folder `past`."""
     garbage: tuple[tuple[str, int], ...] = ()
     """Objects that are no longer needed, each with the Unix time in ms since when. Readers may still use them."""
     arrivals: tuple[Arrival, ...] = ()
@@ -143,7 +147,7 @@ class Manifest(Struct, frozen=True, kw_only=True):
 
     def names(self) -> set[str]:
         """Return the names of all objects that readers need."""
-        return {row.name for row in self.rows} | {name for name, _ in self.pages}
+        return {row.name for row in (*self.trimmed, *self.rows)} | {name for name, _ in self.pages}
 
     def row_number(self, offset: int) -> int:
         """Return the index of the first row that ends after `offset`."""
@@ -178,18 +182,19 @@ class Manifest(Struct, frozen=True, kw_only=True):
 
     def emptied(self, offset: int, wall_ms: int) -> Manifest:
         """Return the manifest of a log that has no records and no history, and continues at `offset`."""
-        empty = replace(self, rows=(), pages=(), epochs=(), producers=b"", open_from=None, clean_offset=0)
+        empty = replace(self, rows=(), trimmed=(), pages=(), epochs=(), producers=b"", open_from=None, clean_offset=0)
         garbage = self._without(sorted(self.names()), wall_ms)
         return replace(empty, start_offset=offset, trimmed_ms=wall_ms, end_offset=offset, garbage=garbage)
 
-    def starting_at(self, offset: int, wall_ms: int) -> Manifest:
-        """Return the manifest without the records below `offset`."""
+    def starting_at(self, offset: int, wall_ms: int, *, keeps_past: bool = False) -> Manifest:
+        """Return the manifest without the records below `offset`. With `keeps_past`, their rows go to `trimmed`."""
         if offset <= self.start_offset:
             return self
         if offset > self.end_offset:
             return self.emptied(offset, wall_ms)
         count = self.row_number(offset)
-        names = [row.name for row in self.rows[:count]] + [name for name, end in self.pages if end <= offset]
+        names = [] if keeps_past else [row.name for row in self.rows[:count]]
+        names += [name for name, end in self.pages if end <= offset]
         # Keep the epoch of the last deleted record, with which a new replica of an empty log fetches.
         first_epoch = max(bisect_right(self.epochs, offset - 1, key=lambda entry: entry[1]) - 1, 0)
         return replace(
@@ -197,10 +202,16 @@ class Manifest(Struct, frozen=True, kw_only=True):
             start_offset=offset,
             trimmed_ms=wall_ms,
             rows=self.rows[count:],
+            trimmed=self.trimmed + self.rows[:count] if keeps_past else self.trimmed,
             pages=tuple(page for page in self.pages if page[1] > offset),
             epochs=self.epochs[first_epoch:],
             garbage=self._without(names, wall_ms),
         )
+
+    def without_trimmed(self, count: int, wall_ms: int) -> Manifest:
+        """Return the manifest in which the first rows of `trimmed` are garbage."""
+        garbage = self._without((row.name for row in self.trimmed[:count]), wall_ms)
+        return replace(self, trimmed=self.trimmed[count:], garbage=garbage)
 
     def rewritten(self, old: Sequence[Row], new: Sequence[Row], clean_offset: int, wall_ms: int) -> Manifest:
         """Replace consecutive rows in one change, so that no tombstone goes before the values that it hides.

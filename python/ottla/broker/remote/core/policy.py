@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterator, Sequence
-from itertools import takewhile
+from itertools import accumulate, takewhile
 from typing import Final, Protocol
 
 from ottla.broker.config import LogConfig
@@ -21,6 +21,8 @@ GROWTH_MIN: Final = 4
 RETENTION_STEPS: Final = 10
 """An object expires as a whole, so a merged one spans at most this fraction of the retention."""
 RECALLED_BYTES: Final = 32 << 20
+TRIMMED_ROWS_MAX: Final = 256
+TRIMMED_QUIET_MS: Final = 600_000
 
 
 class LocalState(Protocol):
@@ -73,6 +75,15 @@ def retained_from(manifest: Manifest, local: LocalState, config: LogConfig, wall
         return min(start, manifest.end_offset)
     # Nothing is uploaded, and local retention equals the total. Local segments expire after the last object.
     return max(start, local.expired_offset) if start >= manifest.end_offset else start
+
+
+def rows_to_archive(manifest: Manifest, wall_ms: int) -> int:
+    """Return how many rows of `trimmed` to copy to one object now. A level of a delay topic adds several per second."""
+    rows = manifest.trimmed[:TRIMMED_ROWS_MAX]
+    fitting = sum(total <= MERGED_BYTES_MAX for total in accumulate(row.size_bytes for row in rows))
+    if fitting < len(rows):
+        return max(fitting, 1)
+    return len(rows) if len(rows) == TRIMMED_ROWS_MAX or wall_ms - manifest.trimmed_ms >= TRIMMED_QUIET_MS else 0
 
 
 def rows_to_compact(manifest: Manifest, config: LogConfig, wall_ms: int) -> int:
