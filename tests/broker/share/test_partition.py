@@ -375,3 +375,17 @@ def test_offsets_without_records_are_passed_over_and_unfinished_ones_stay() -> N
     machine.pass_over(2, 5)
     assert (machine.start_offset, machine.next_fetch_offset()) == (0, 5)
     assert acquire(machine, [5]) == [5]
+
+
+def test_nothing_is_delivered_while_acknowledgements_cannot_be_persisted() -> None:
+    """Each record that a member completed meanwhile would be delivered again."""
+    machine = Coordinator().load()
+    assert acquire(machine, range(1)) == [0]
+    say(machine, AcknowledgeType.ACCEPT, 0, 0)
+    machine.on_written(write(machine), is_kept=False, now_ms=0)
+    assert acquire(machine, range(3)) == []
+    machine.on_tick(now_ms := machine.next_deadline_ms() or 0)
+    retry = write(machine)
+    assert acquire(machine, range(3)) == []
+    machine.on_written(retry, is_kept=True, now_ms=now_ms)
+    assert acquire(machine, range(3)) == [1, 2]

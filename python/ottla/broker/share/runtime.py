@@ -508,7 +508,7 @@ class SharePartitions:
             error = get().error_code
         except KafkaError as failure:
             error = failure.code
-        machine, was_full = led.machine, led.machine.capacity <= 0
+        machine, was_blocked = led.machine, led.machine.capacity <= 0 or led.machine.is_failing
         if discarded := machine.on_written(write, is_kept=error is ErrorCode.NONE, now_ms=now_ms()):
             self._report_discarded(led, discarded)
         for on_written in led.awaited.pop(write.number, ()):
@@ -520,7 +520,7 @@ class SharePartitions:
         self.arm_lock_timer(led)
         self._begin_letters(led)
         self.write(led)
-        if was_full or machine.count(RecordState.AVAILABLE):
+        if was_blocked or machine.count(RecordState.AVAILABLE):
             self.wake(led)
         if not self.has_readers(led.key.group_id):
             self._retire((led,))

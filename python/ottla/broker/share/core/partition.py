@@ -153,6 +153,8 @@ class SharePartition:
         """False after a failed write, which the share coordinator may or may not have persisted."""
         self.is_writing = False
         """Whether a write is in flight."""
+        self.is_failing = False
+        """Whether the last write failed. Nothing is delivered then, because its acknowledgement would be lost."""
         self.forget_before(start_offset)
 
     @property
@@ -182,6 +184,8 @@ class SharePartition:
 
     def next_fetch_offset(self) -> int | None:
         """Return the first offset at which there may be records to acquire, or None if none can be acquired now."""
+        if self.is_failing:
+            return None
         run = self._runs.next_free(0)
         if run is not None:
             return run.first_offset
@@ -455,7 +459,7 @@ class SharePartition:
 
     def on_written(self, write: StateWrite, *, is_kept: bool, now_ms: int) -> list[Run]:
         """Apply the changes of a successful write, or roll back those of a failed one. Return the discarded runs."""
-        self.is_writing = False
+        self.is_writing, self.is_failing = False, not is_kept
         if not is_kept:
             # The coordinator may have persisted the failed write anyway, and dropped state that is still needed.
             self._is_persisted_state_known = False
