@@ -6,7 +6,8 @@ clocks for a single broker with `MovableClock`.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from contextvars import ContextVar
 from time import monotonic, monotonic_ns, time_ns
 from typing import Final, Protocol
@@ -17,6 +18,9 @@ from ottla.broker.instant import Instant
 
 CHECKS_TIMEOUT_S: Final = 10.0
 """How long `MovableClock.advance` waits for the periodic checks that it triggered."""
+
+HOLD_TIMEOUT_S: Final = 3.0
+"""How long `MovableClock.advance` waits for the blocks of `clock_held`."""
 
 SETTLING_ITERATIONS: Final = 5
 """Event loop iterations, 1 ms apart, that let tasks with expired deadlines run and their writes complete."""
@@ -50,6 +54,7 @@ class MovableClock(trio.abc.Clock):
         self.on_moved: Callable[[list[tuple[int, int]]], None] = lambda _advances: None
         """Called with `advances` when the clock moves."""
         self.shared_work: SharedWork | None = None
+        self.holds = 0
 
     def use(self) -> None:
         _movable.set(self)
@@ -88,6 +93,9 @@ class MovableClock(trio.abc.Clock):
 
     async def advance(self, ms: int) -> None:
         """Advance the clock, and wait until the work that became due is done, including periodic checks."""
+        with trio.move_on_after(HOLD_TIMEOUT_S):
+            while self.holds:  # noqa: ASYNC110
+                await trio.sleep(0.001)
         self.move(ms)
         self.notify()
         self._running = set(self._resting)
@@ -121,6 +129,19 @@ def set_shared_work(work: SharedWork | None) -> None:
     """Set `MovableClock.shared_work`. Do nothing without such a clock."""
     if (clock := _movable.get()) is not None:
         clock.shared_work = work
+
+
+@contextmanager
+def clock_held() -> Iterator[None]:
+    """Make a test's advance of the clock wait for this block, whose timeout is about the speed of real work."""
+    if (clock := _movable.get()) is None:
+        yield
+        return
+    clock.holds += 1
+    try:
+        yield
+    finally:
+        clock.holds -= 1
 
 
 def now_ms() -> int:

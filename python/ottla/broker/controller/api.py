@@ -28,6 +28,7 @@ from ottla._protocol.messages.delete_topics import (
     DeleteTopicsResponse,
 )
 from ottla._protocol.versions import ApiKey
+from ottla.broker.clock import clock_held
 from ottla.broker.metadata.channel import ControllerChannel
 from ottla.broker.metadata.runtime import MetadataPublisher
 from ottla.broker.network.context import RequestContext
@@ -70,7 +71,7 @@ class TopicApi:
 
     async def handle_create_topics(self, context: RequestContext, request: CreateTopicsRequest) -> CreateTopicsResponse:
         failed = TIMED_OUT
-        with trio.move_on_after(max(request.timeout_ms, 0) / 1000):
+        with clock_held(), trio.move_on_after(max(request.timeout_ms, 0) / 1000):
             try:
                 if not request.validate_only:
                     self._count(
@@ -89,7 +90,7 @@ class TopicApi:
 
     async def handle_delete_topics(self, context: RequestContext, request: DeleteTopicsRequest) -> DeleteTopicsResponse:
         failed = TIMED_OUT
-        with trio.move_on_after(max(request.timeout_ms, 0) / 1000):
+        with clock_held(), trio.move_on_after(max(request.timeout_ms, 0) / 1000):
             try:
                 self._count(context, self._partitions_of(request))
                 response: DeleteTopicsResponse = await self.controller.handle(request)
@@ -123,7 +124,7 @@ class TopicApi:
         self, context: RequestContext, request: CreatePartitionsRequest
     ) -> CreatePartitionsResponse:
         failed = TIMED_OUT
-        with trio.move_on_after(max(request.timeout_ms, 0) / 1000):
+        with clock_held(), trio.move_on_after(max(request.timeout_ms, 0) / 1000):
             try:
                 if not request.validate_only:
                     known = [(topic.count, self.metadata.image.topic(topic.name)) for topic in request.topics]

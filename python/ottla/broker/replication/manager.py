@@ -23,7 +23,7 @@ from msgspec import Struct, field
 
 from ottla._common.queues import DELAY_SUFFIX
 from ottla._native import RemoteLog
-from ottla.broker.clock import now_ms, wall_ms
+from ottla.broker.clock import clock_held, now_ms, wall_ms
 from ottla.broker.config import LogConfig, ResourceType
 from ottla.broker.config.bucket import URL, has_diskless_topic, is_in_bucket, native_settings
 from ottla.broker.config.mirror import first_epoch, mirror_state
@@ -184,7 +184,7 @@ class ReplicaManager:
         steps = -1
         while not work.done.is_set() and steps < work.steps:
             steps = work.steps
-            with trio.move_on_after(stall_timeout_s):
+            with clock_held(), trio.move_on_after(stall_timeout_s):
                 await work.done.wait()
         if work.done.is_set():
             self._release(work)
