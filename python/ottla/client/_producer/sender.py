@@ -13,6 +13,7 @@ import time
 from collections.abc import Awaitable, Callable, Iterable
 from functools import partial
 
+from ottla._common.queues import DELAY_SUFFIX
 from ottla._common.topic_partition import TopicPartition
 from ottla._native import PendingBatch, RecordAccumulator
 from ottla._protocol.messages.init_producer_id import InitProducerIdRequest, InitProducerIdResponse
@@ -38,6 +39,9 @@ LENT_VERSION_MIN = 9
 REQUEST_BYTES_MAX = 16 * 1024 * 1024
 """No more batches are added to a request of this size. Brokers reject requests above 100 MiB."""
 
+DELETED_QUEUE_ATTEMPTS = 5
+"""Earlier attempts may have reached brokers that do not know yet of a queue that was just created."""
+_UNKNOWN = (ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, ErrorCode.UNKNOWN_TOPIC_ID)
 _LOST_STATE = frozenset(
     {ErrorCode.UNKNOWN_PRODUCER_ID, ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER, ErrorCode.INVALID_PRODUCER_EPOCH}
 )
@@ -250,9 +254,15 @@ class Sender:
         view = self._network.view
         for topic in topics:
             self._topics.add(topic)
+            if self._is_deleted_queue(topic):
+                continue  # its batches go to the former leaders, whose responses fail them
             leaders = [view.leader(TopicPartition(topic, p)) for p in range(view.partition_count(topic) or 0)]
             self._accumulator.set_leaders(topic, [-1 if leader is None else leader for leader in leaders])
         self.wake()
+
+    def _is_deleted_queue(self, topic: str) -> bool:
+        error = self._network.view.errors.get(topic)
+        return topic in self.queue_topics and error is ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
 
     def _keep_metadata_fresh(self) -> None:
         if (now_s := time.monotonic()) >= self._metadata_due_s:
@@ -384,6 +394,9 @@ class Sender:
         text = f"{_name(batch)}: {result.error_message or code.name} {details}".strip()
         if code is ErrorCode.MESSAGE_TOO_LARGE:
             self._on_too_large(batch, text)
+        elif code in _UNKNOWN and batch.attempts >= DELETED_QUEUE_ATTEMPTS and self._is_deleted_queue(batch.topic):
+            remedy = f"run `ottla queues create {batch.topic.removesuffix(DELAY_SUFFIX)}`"
+            self._abandon(batch, KafkaError(code, f"the queue's topic {batch.topic} was deleted: {remedy}"))
         elif code in _LOST_STATE and batch.attempts == 1 and self._transactional_id is None:
             # The batch was rejected on its first attempt, so it was not written and can be resent under a new producer
             # id.

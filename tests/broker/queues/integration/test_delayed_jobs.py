@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 import time
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any, Final
 from urllib.request import urlopen
@@ -167,6 +168,39 @@ def test_delayed_jobs_are_deleted_with_their_queue(broker: EmbeddedBroker, produ
     producer.send_and_wait("again", b"new", delay_ms=HOUR_MS)
     broker.clock.advance(hours=2)
     assert values(broker, "again") == [b"new"]
+
+
+def test_a_deleted_delay_topic_is_named_at_once(broker: EmbeddedBroker) -> None:
+    broker.admin.queues.create("halved")
+    with Producer[Any, Any](broker.bootstrap_servers, retry_backoff_ms=5, delivery_timeout_ms=30_000) as producer:
+        producer.send_and_wait("halved", b"deleted", delay_ms=HOUR_MS)
+        broker.admin.topics.delete("halved.delayed")
+        for _ in range(2):
+            with pytest.raises(KafkaError, match="ottla queues create halved"):
+                producer.send_and_wait("halved", b"rejected", delay_ms=HOUR_MS)
+        assert broker.admin.queues.create("halved")
+        producer.send_and_wait("halved", b"kept", delay_ms=HOUR_MS)
+    broker.clock.advance(hours=2)
+    assert values(broker, "halved") == [b"kept"]
+
+
+def test_retention_of_the_delay_topic_drops_no_job(broker: EmbeddedBroker, producer: Producer[Any, Any]) -> None:
+    broker.admin.queues.create("brief")
+    alter(broker, "brief.delayed", {"retention.ms": "1", "retention.bytes": "0", "internal.segment.bytes": "1000"})
+    for _ in range(3):
+        producer.send_and_wait("brief", bytes(800), delay_ms=5 * HOUR_MS)
+    for _ in range(6):
+        broker.clock.advance(hours=1)
+    assert values(broker, "brief") == [bytes(800)] * 3
+
+
+def test_advancing_the_clock_times_out_no_creation(broker: EmbeddedBroker, caplog: pytest.LogCaptureFixture) -> None:
+    with ThreadPoolExecutor(1) as pool:
+        created = pool.submit(broker.admin.queues.create, "hurried")
+        while not created.done():
+            broker.clock.advance(seconds=40)
+    assert created.result()
+    assert "disk_stalled" not in caplog.text
 
 
 def test_purged_jobs_are_not_delivered(broker: EmbeddedBroker, producer: Producer[Any, Any]) -> None:
