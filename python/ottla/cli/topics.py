@@ -6,6 +6,7 @@ from typing import Annotated, Any
 
 import typer
 
+from ottla._common.queues import DELAY_SUFFIX
 from ottla.cli.accept_loss import accept_loss
 from ottla.cli.clients import open_admin, run_admin
 from ottla.cli.completion import complete_topics
@@ -204,6 +205,7 @@ def delete_records(
         list[str], typer.Option("--before", help="partition=offset: delete below it; -1 is the high watermark.")
     ],
     bootstrap_server: Bootstrap = BOOTSTRAP_DEFAULT,
+    yes: Annotated[bool, typer.Option("--yes", "-y", help="Skip the confirmation for a job queue.")] = False,
     as_json: AsJson = False,
 ) -> None:
     """Drop the oldest records of partitions.
@@ -216,6 +218,9 @@ def delete_records(
         offsets = {TopicPartition(name, int(k)): int(v) for k, v in key_values(before).items()}
     except ValueError as error:
         raise typer.BadParameter("--before takes partition=offset, both numbers") from error
+    queue = name.removesuffix(DELAY_SUFFIX)
+    if not yes and {name, queue}.intersection(run_admin(bootstrap_server, lambda admin: admin.queues.list_queues())):
+        typer.confirm(f"{name} belongs to a job queue. Delete its unfinished and delayed jobs too?", abort=True)
 
     async def main(admin: Admin) -> list[dict[str, Any]]:
         low = await admin.topics.delete_records(offsets)

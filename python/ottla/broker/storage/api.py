@@ -41,11 +41,14 @@ from ottla._protocol.messages.describe_log_dirs import (
 from ottla.broker.metadata.runtime import MetadataPublisher
 from ottla.broker.network.context import RequestContext
 from ottla.broker.network.time_slices import map_in_slices, pause
+from ottla.broker.observability.event_log import EventLog
 from ottla.broker.storage.data_dirs import same_directory
 from ottla.broker.storage.log_moves import LogMoves
 from ottla.broker.storage.strays import StrayCounts
 from ottla.broker.threads import in_thread
 from ottla.errors import ErrorCode, KafkaError, code_of
+
+log = EventLog("logs")
 
 NO_LOW_WATERMARK: Final = -1
 FOLLOWERS_CHECK_S: Final = 0.02
@@ -152,7 +155,11 @@ class LogApi:
             code = ErrorCode.INVALID_TOPIC_EXCEPTION
         else:
             try:
+                finished_offset = partition.retention_limit()
                 low_watermark = partition.delete_records(wanted.offset)
+                if low_watermark > finished_offset:
+                    offsets = f"{finished_offset}-{low_watermark - 1}"
+                    log.warning("queue_purged", topic=topic, partition=wanted.partition_index, offsets=offsets)
                 self.on_log_start(topic, wanted.partition_index)
             except (KafkaError, OSError) as error:
                 code = code_of(error)
