@@ -166,6 +166,7 @@ def describe(name: Name, bootstrap_server: Bootstrap = BOOTSTRAP_DEFAULT, as_jso
         print_json(_row(queue) | options)
     else:
         limit = "no limit" if queue.max_bytes is None else f"at most {size(queue.max_bytes)}"
+        limit = "unknown limit" if "max_bytes" in queue.errors else limit
         print(f"{name}: {counted(queue.partitions, 'partition')}, {size(queue.used_bytes)}, {limit}")
         print(
             ", ".join(f"{option.replace('_', ' ')} {value}" for option, value in options.items() if value is not None)
@@ -180,7 +181,7 @@ def describe(name: Name, bootstrap_server: Bootstrap = BOOTSTRAP_DEFAULT, as_jso
 def redrive(name: Name, bootstrap_server: Bootstrap = BOOTSTRAP_DEFAULT, as_json: AsJson = False) -> None:
     """Move a queue's dead letters back into it. If this is interrupted, run it again: each letter is moved once.
 
-    The exit status is 1 if a dead letter could not be moved.
+    The exit status is 1 if a dead letter could not be moved, as when the queue is full.
 
     Example: ottla queues redrive emails
     """

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import random
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
@@ -11,7 +12,7 @@ import pytest
 
 import ottla as package
 from ottla.broker.config.protection import AUTHORIZER, STANDARD_AUTHORIZER
-from ottla.client import Acl, AclOperation, AclResource, NewTopic, ResourceType, TopicPartition
+from ottla.client import Acl, AclOperation, AclResource, NewTopic, Redriven, ResourceType, TopicPartition
 from ottla.client.sync import Admin, Producer, ShareConsumer
 from ottla.errors import AuthorizationError, ErrorCode, KafkaError
 from ottla.testing.embedded_broker import EmbeddedBroker
@@ -208,8 +209,38 @@ def test_a_redrive_into_a_full_queue_loses_nothing(node: EmbeddedBroker) -> None
 
         wait_until(is_full)
     with pytest.raises(KafkaError, match="0 dead letters were moved") as raised:
-        queues.redrive("tight")
-    assert (raised.value.code, queues.describe("tight").dead) == (ErrorCode.POLICY_VIOLATION, 1)
+        queues.redrive("tight", only=(0, 0))
+    assert (raised.value.code, queues.redrive("tight").moved) == (ErrorCode.POLICY_VIOLATION, 0)
+    assert queues.describe("tight").dead == 1
+
+
+def test_a_redrive_moves_what_fits(node: EmbeddedBroker, ottla: Ottla) -> None:
+    node.admin.queues.create("half", partitions=2)
+    jobs = [random.Random(number).randbytes(10_000) for number in range(20)]
+    with Producer(node.bootstrap_servers) as producer:
+        producer.send_many(jobs, topic="half")
+    take(node, "half", 20, "reject")
+    described(ottla, node, "half", dead=20, used_bytes=0)
+    node.admin.configs.alter(ResourceType.TOPIC, "half", {"ottla.queue.max.bytes": "115000"})
+    ran = ottla("queues", "redrive", "half", "--json", "-b", node.bootstrap_servers)
+    assert (ran.status, ran.json["moved"], list(ran.json["kept"].values())) == (1, 12, [8])
+    assert "8 dead letters kept in dlq.half: the queue is full" in ran.err
+    done = take(node, "half", 12, "accept")
+    wait_until(lambda: (node.admin.queues.describe("half").used_bytes or 0) < 10_000)
+    assert node.admin.queues.redrive("half") == Redriven(moved=8, kept={})
+    assert sorted(value for _, value, _ in done + take(node, "half", 8, "accept")) == sorted(jobs)
+
+
+@pytest.mark.parametrize("suffix", ["", ".delayed"])
+def test_deleting_a_queues_records_needs_a_confirmation(
+    node: EmbeddedBroker, ottla: Ottla, caplog: pytest.LogCaptureFixture, suffix: str
+) -> None:
+    node.admin.queues.create("purge", if_not_exists=True)
+    with Producer(node.bootstrap_servers) as producer:
+        at = producer.send_and_wait("purge", b"job", delay_ms=3_600_000 if suffix else 0)
+    words = "topics", "delete-records", at.topic, "--before", f"{at.partition}=-1", "-b", node.bootstrap_servers
+    assert (ottla(*words).status, "queue_purged" in caplog.text) == (1, False)
+    assert (ottla(*words, "--yes").status, "queue_purged" in caplog.text) == (0, True)
 
 
 def test_the_documented_acls_are_enough() -> None:
@@ -278,3 +309,7 @@ def test_the_documented_acls_are_enough() -> None:
                 watcher.queues.redrive("q")
             assert redriver.queues.redrive("q").moved == 1
             assert watcher.queues.describe("q").dead == 0
+        with Admin(login("worker")) as reader:
+            assert reader.queues.list_queues() == ["q"]
+            found = reader.queues.describe("q")
+            assert (found.delayed, found.jobs is None, sorted(found.errors)) == (1, False, ["dead", "max_bytes"])

@@ -26,7 +26,7 @@ class QueueDescription:
         name: The name of the queue and of its topic.
         group_id: The share group of its workers.
         partitions: The number of partitions.
-        max_bytes: The size at which it rejects producers, or `None` if there is no limit.
+        max_bytes: The size at which it rejects producers, or `None` if there is no limit or it is in `errors`.
         used_bytes: The size of its unfinished and delayed jobs.
         jobs: The jobs that are due and unfinished.
         delayed: The number of jobs that are not due yet.
@@ -47,6 +47,18 @@ class QueueDescription:
     errors: Mapping[str, str] = field(default_factory=dict)
 
 
+async def _total(admin: AdminParts, of: Collection[TopicPartition], figure: int) -> int:
+    return sum(found.offset for found in (await admin.offsets.list_offsets(dict.fromkeys(of, figure))).values())
+
+
+async def queue_bytes(admin: AdminParts, name: str) -> int:
+    """Return the size that counts toward the limit of a queue whose metadata the client has."""
+    await admin.network.refresh([delayed := queues.delay_topic(name)])
+    counts = {topic: admin.network.view.partition_count(topic) or 0 for topic in (name, delayed)}
+    partitions = [TopicPartition(topic, index) for topic, count in counts.items() for index in range(count)]
+    return await _total(admin, partitions, queues.QUEUE_BYTES)
+
+
 async def describe_queue(
     admin: AdminParts, name: str, settings: Mapping[str, str], timeout_ms: int
 ) -> QueueDescription:
@@ -64,15 +76,10 @@ async def describe_queue(
     async def delayed() -> None:
         (view,) = await admin.topics.describe([queues.delay_topic(name)])
         levels = [TopicPartition(view.name, index) for index in view.partitions]
-        figures["delayed"] = await total(levels, queues.DELAYED_JOBS)
+        figures["delayed"] = await _total(admin, levels, queues.DELAYED_JOBS)
 
     async def used_bytes() -> None:
-        await admin.network.refresh([topic := queues.delay_topic(name)])
-        levels = [TopicPartition(topic, index) for index in range(admin.network.view.partition_count(topic) or 0)]
-        figures["used_bytes"] = await total([*partitions, *levels], queues.QUEUE_BYTES)
-
-    async def total(of: Collection[TopicPartition], figure: int) -> int:
-        return sum(found.offset for found in (await admin.offsets.list_offsets(dict.fromkeys(of, figure))).values())
+        figures["used_bytes"] = await queue_bytes(admin, name)
 
     async def dead() -> None:
         figures["dead"] = sum(letters.size for letters in (await dead_ranges(admin, name)).values())

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Collection, Mapping
 from contextlib import suppress
 from dataclasses import replace
@@ -13,7 +14,7 @@ from ottla._protocol.messages.describe_configs import DescribeConfigsRequest, De
 from ottla._protocol.versions import ApiKey
 from ottla.client._admin.configs import ResourceType
 from ottla.client._admin.group_descriptions import SHARE
-from ottla.client._admin.queue_descriptions import QueueDescription, describe_queue
+from ottla.client._admin.queue_descriptions import QueueDescription, describe_queue, queue_bytes
 from ottla.client._admin.redrive import Redriven, latest_letters, redrive
 from ottla.client._admin.service_topics import create_service_topic
 from ottla.client._admin.topics import NewTopic
@@ -189,7 +190,7 @@ class QueuesClient:
         return True
 
     async def _topic_settings(self, names: Collection[str], *, skip_failed: bool = False) -> dict[str, dict[str, str]]:
-        """Return the queue settings of several topics with one request."""
+        """Return the queue settings of several topics. `skip_failed` omits those that it may not read."""
         keys = (queues.QUEUE_GROUP, queues.QUEUE_MAX_BYTES, queues.DELAY_TARGET)
         resources = tuple(
             DescribeConfigsResource(resource_type=ResourceType.TOPIC, resource_name=name, configuration_keys=keys)
@@ -203,7 +204,9 @@ class QueuesClient:
             for result in () if skip_failed else response.results:
                 check(result, f"topic {result.resource_name!r}")
             return {
-                result.resource_name: {c.name: c.value or "" for c in result.configs} for result in response.results
+                result.resource_name: {c.name: c.value or "" for c in result.configs}
+                for result in response.results
+                if result.error_code is not ErrorCode.TOPIC_AUTHORIZATION_FAILED
             }
 
         return await self._network.retrying(once) if resources else {}
@@ -218,7 +221,7 @@ class QueuesClient:
         return settings
 
     async def list_queues(self) -> list[str]:
-        """Return the sorted names of the queues whose topics and settings this client may describe.
+        """Return the sorted names of the queues whose topics this client may describe.
 
         Raises:
             ConnectionLost: No broker responded.
@@ -235,7 +238,9 @@ class QueuesClient:
             name for name in topics if queues.delay_topic(name) in topics or queues.dead_letter_topic(name) in topics
         ]
         settings = await self._topic_settings(likely, skip_failed=True)
-        return sorted(name for name in likely if settings[name].get(queues.QUEUE_GROUP))
+        # Without DescribeConfigs, as for most workers, a delay topic is the only sign of a queue.
+        guessed = [name for name in likely if name not in settings and queues.delay_topic(name) in topics]
+        return sorted([*guessed, *(name for name, found in settings.items() if found.get(queues.QUEUE_GROUP))])
 
     async def describe(self, name: str, *, timeout_ms: int = 10_000) -> QueueDescription:
         """Count a queue's jobs. The figures are read one after another, so a job that moves may count twice.
@@ -250,7 +255,15 @@ class QueuesClient:
         Raises:
             KafkaError: `UNKNOWN_TOPIC_OR_PARTITION` or `INVALID_TOPIC_EXCEPTION` if there is no such queue.
         """
-        return await describe_queue(self._admin, name, await self._settings(name), timeout_ms)
+        try:
+            settings, errors = await self._settings(name), {}
+        except AuthorizationError as error:
+            await self._network.refresh(topics := {name, queues.delay_topic(name)})
+            if not topics <= self._network.view.topics.keys():
+                raise
+            settings, errors = {queues.QUEUE_GROUP: name}, {"max_bytes": str(error)}
+        found = await describe_queue(self._admin, name, settings, timeout_ms)
+        return replace(found, errors={**found.errors, **errors})
 
     async def dead_letters(self, name: str, *, max_records: int = 20) -> list[ConsumerRecord]:
         """Read a queue's latest dead letters, without moving them. Reading stops early at 16 MiB.
@@ -266,8 +279,9 @@ class QueuesClient:
     async def redrive(self, name: str, *, only: tuple[int, int] | None = None) -> Redriven:
         """Move a queue's dead letters back into it, with their keys, values and headers, for a new round of attempts.
 
-        It moves the letters that exist when it starts. They are written in transactions with the progress, so an
-        interrupted call can be repeated and moves each letter once. Other groups that read the topic see them too.
+        It moves the letters that exist when it starts, until the queue is full. They are written in transactions with
+        the progress, so an interrupted call can be repeated and moves each letter once. Other groups that read the
+        topic see them too.
 
         Args:
             name: The queue.
@@ -277,10 +291,14 @@ class QueuesClient:
             How many letters were moved, and which could not be.
 
         Raises:
-            KafkaError: There is no such queue or letter, the queue is full, or another redrive has taken over.
+            KafkaError: There is no such queue or letter, `only` does not fit, or another redrive has taken over.
         """
-        await self._settings(name)
-        return await redrive(self._admin, self._client, name, only)
+        max_bytes = int((await self._settings(name)).get(queues.QUEUE_MAX_BYTES) or -1)
+
+        async def free_bytes() -> float:
+            return math.inf if max_bytes < 0 else max_bytes - await queue_bytes(self._admin, name)
+
+        return await redrive(self._admin, self._client, name, only, free_bytes)
 
     async def delete(self, name: str) -> None:
         """Delete a queue with its waiting, delayed and dead jobs. Its group is deleted unless it has members.

@@ -8,7 +8,7 @@ that were moved singly.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple
@@ -33,6 +33,9 @@ if TYPE_CHECKING:
 LISTED_BYTES_MAX: Final = 16 << 20
 BATCH_BYTES: Final = 16 << 10
 """A worker that takes one job of a compressed batch receives the whole batch."""
+OVERHEAD_BYTES: Final = 100
+"""What a job adds to a queue at most beside its key, value and headers, if it has a batch to itself."""
+FULL: Final = "the queue is full, so redrive again when its workers have caught up"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -121,7 +124,13 @@ async def _read(network: Network, at: TopicPartition, offset: int) -> tuple[list
     return await network.retrying(once)
 
 
-async def redrive(admin: AdminParts, client: Client, queue: str, only: tuple[int, int] | None) -> Redriven:
+async def redrive(
+    admin: AdminParts,
+    client: Client,
+    queue: str,
+    only: tuple[int, int] | None,
+    free_bytes: Callable[[], Awaitable[float]],
+) -> Redriven:
     """See `QueuesClient.redrive`. The producers get the brokers and credentials of `client`."""
     from ottla.client._consumer.decoding import dead_letter_producer
 
@@ -132,7 +141,7 @@ async def redrive(admin: AdminParts, client: Client, queue: str, only: tuple[int
         ranges = await dead_ranges(admin, queue, is_moving=True)
         if only is None:
             for at, letters in ranges.items():
-                await mover.move_all(at, letters)
+                await mover.move_all(at, letters, free_bytes)
         else:
             at, offset = TopicPartition(dead_letter_topic(queue), only[0]), only[1]
             if at not in ranges or offset not in range(ranges[at].start, ranges[at].end) or offset in ranges[at].moved:
@@ -149,25 +158,46 @@ class _Mover:
         self.moved = 0
         self.kept: Counter[str] = Counter()
 
-    async def move_all(self, at: TopicPartition, letters: DeadRange) -> None:
+    async def move_all(
+        self, at: TopicPartition, letters: DeadRange, free_bytes: Callable[[], Awaitable[float]]
+    ) -> None:
         offset = letters.start
-        while offset < letters.end:
-            records, offset = await _read(self._admin.network, at, offset)
-            jobs = []
-            for record in records:
-                if record.offset >= letters.end or record.offset in letters.moved:
-                    continue
-                if (job := self._job(record)) is not None:
-                    jobs.append(job)
-                else:  # outside the transaction, whose marker would count as a dead letter
-                    key, value, time_ms = record.raw_key, record.raw_value, known_timestamp(record.timestamp_ms)
-                    await self._keeper.send(at.topic, value, key=key, headers=record.headers, timestamp_ms=time_ms)
-            await self._keeper.flush()
-            position = letters.position(min(offset, letters.end))
-            await self._commit(jobs, at, position)
-            offset = position.offset
+        try:
+            while offset < letters.end and (left_bytes := await free_bytes()) > 0:
+                offset = await self._move_some(at, letters, offset, left_bytes)
+        except KafkaError as error:
+            if error.code is not ErrorCode.POLICY_VIOLATION:  # other producers have filled the queue meanwhile
+                raise
+        if left := letters.end - offset - sum(each >= offset for each in letters.moved):
+            self.kept[FULL] += left
         if letters.start == letters.end > 0:
             await self._delete(at, letters.start)  # an earlier redrive may have been interrupted before this
+
+    async def _move_some(self, at: TopicPartition, letters: DeadRange, offset: int, left_bytes: float) -> int:
+        """Move letters in one transaction, and return the next offset.
+
+        Only jobs that fit are sent, because the copies of a rejected transaction would fill the queue. A queue that
+        is not full accepts a single job of any size.
+        """
+        records, offset = await _read(self._admin.network, at, offset)
+        jobs: list[ProducerRecord] = []
+        for record in records:
+            if record.offset >= letters.end or record.offset in letters.moved:
+                continue
+            key, value = record.raw_key, record.raw_value
+            left_bytes -= letter_bytes(key, value, record.headers) + OVERHEAD_BYTES
+            if jobs and left_bytes < 0:
+                offset = record.offset
+                break
+            if (job := self._job(record)) is not None:
+                jobs.append(job)
+            else:  # outside the transaction, whose marker would count as a dead letter
+                time_ms = known_timestamp(record.timestamp_ms)
+                await self._keeper.send(at.topic, value, key=key, headers=record.headers, timestamp_ms=time_ms)
+        await self._keeper.flush()
+        position = letters.position(min(offset, letters.end))
+        await self._commit(jobs, at, position)
+        return position.offset
 
     async def move_one(self, at: TopicPartition, letters: DeadRange, offset: int) -> None:
         records, _ = await _read(self._admin.network, at, offset)
