@@ -242,8 +242,8 @@ class ClusterSnapshot:
     """Records per second, excluding internal topics."""
     groups: dict[str, GroupState] = field(default_factory=dict)
     queues: dict[str, QueueState] = field(default_factory=dict)
-    undescribed_queues: int = 0
-    """The queues that `queues` still lacks, because each round has a time budget."""
+    queue_names: list[str] = field(default_factory=list)
+    """All queues. `queues` may still lack some, because each round has a time budget."""
     transactions: dict[TopicPartition, OpenTransaction] = field(default_factory=dict)
     findings: list[Finding] = field(default_factory=list)
     trouble: str | None = None
@@ -251,6 +251,10 @@ class ClusterSnapshot:
     gaps: dict[str, str] = field(default_factory=dict)
     """The error for each part of the state that the last poll could not read."""
     seen_ms: int = 0
+
+    @property
+    def undescribed_queues(self) -> int:
+        return len(set(self.queue_names) - self.queues.keys())
 
     def is_up(self, broker_id: int) -> bool:
         """Return whether a broker is in the metadata and responds."""

@@ -43,6 +43,8 @@ SLOW_EVERY: Final = 5
 """Sizes and log start offsets are read in every fifth round."""
 GROUPS_FOR_S: Final = 1.0
 """The time budget per round for describing groups, least recently described first."""
+NEW_QUEUES_FACTOR: Final = 3
+"""The budget for queues is this many times as long while some have never been described."""
 TIMESTAMPS_PER_GROUP: Final = 4
 TIMESTAMPS_IN_DETAIL: Final = 50
 LAST_WRITES_PER_ROUND: Final = 500
@@ -89,9 +91,8 @@ class Watcher:
         """The last stable offsets of the previous round."""
         self._explained_ms: dict[TopicPartition, int] = {}
         self._requested_ms: dict[str, int] = {}
-        self._queue_names: list[str] = []
         self._listed_topics: set[str] = set()
-        """The topics among which `_queue_names` were found."""
+        """The topics among which `snapshot.queue_names` were found."""
 
     async def run(self, interval_s: float = INTERVAL_S) -> None:
         """Poll until cancelled. If the cluster is unreachable, record the error in `snapshot.trouble` and retry."""
@@ -275,10 +276,13 @@ class Watcher:
         snapshot = self.snapshot
         if self._rounds % SLOW_EVERY == 0 or self._listed_topics != snapshot.topics.keys():
             topics = set(snapshot.topics)
-            self._queue_names, self._listed_topics = await self._admin.queues.among(topics), topics
-        snapshot.queues = known = {name: snapshot.queues[name] for name in self._queue_names if name in snapshot.queues}
-        deadline_s = anyio.current_time() + GROUPS_FOR_S
-        for name in sorted(self._queue_names, key=lambda name: known[name].seen_ms if name in known else 0):
+            snapshot.queue_names, self._listed_topics = await self._admin.queues.among(topics), topics
+        snapshot.queues = known = {
+            name: snapshot.queues[name] for name in snapshot.queue_names if name in snapshot.queues
+        }
+        budget_s = GROUPS_FOR_S * (NEW_QUEUES_FACTOR if snapshot.undescribed_queues else 1)
+        deadline_s = anyio.current_time() + budget_s
+        for name in sorted(snapshot.queue_names, key=lambda name: known[name].seen_ms if name in known else 0):
             try:
                 has_failed = bool((await self.poll_queue(name)).description.errors)
             except KafkaError as error:
@@ -287,7 +291,6 @@ class Watcher:
                 continue  # it has just been deleted
             if anyio.current_time() > deadline_s and (has_failed or not self._is_thorough):
                 break
-        snapshot.undescribed_queues = len(set(self._queue_names) - snapshot.queues.keys())
 
     async def poll_queue(self, name: str) -> QueueState:
         """Describe a queue and check its health now. Raises `KafkaError` if there is no such queue."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from unittest.mock import AsyncMock
 
 import httpx
 import pytest
@@ -11,6 +12,7 @@ import ottla
 from ottla.client import Admin
 from ottla.client.sync import Producer, ShareConsumer
 from ottla.console import watch
+from ottla.errors import ErrorCode, KafkaError
 from ottla.testing.embedded_broker import EmbeddedBroker
 from tests.kit.console import SCRIPT, serving
 from tests.kit.waiting import wait_until
@@ -81,6 +83,10 @@ async def test_queues_beyond_the_budget_of_a_round_are_counted(monkeypatch: pyte
         for name in "a", "b":
             await admin.queues.create(name)
         watcher = watch.Watcher(admin, servers)
+        with monkeypatch.context() as patch:
+            patch.setattr(watcher, "poll_queue", AsyncMock(side_effect=KafkaError(ErrorCode.UNKNOWN_SERVER_ERROR)))
+            await watcher.poll()
+        assert watcher.snapshot.undescribed_queues == 2
         for expected in (1, 1), (2, 0):
             await watcher.poll()
             assert (len(watcher.snapshot.queues), watcher.snapshot.undescribed_queues) == expected

@@ -68,6 +68,7 @@ async def delete(site: Site, request: Request) -> Response:
     async with site.request_slot():
         await site.admin.queues.delete(name_of(request))
     site.snapshot.queues.pop(name_of(request), None)
+    site.snapshot.queue_names = [name for name in site.snapshot.queue_names if name != name_of(request)]
     return site.done(request, f"Deleted the queue {name_of(request)}.", go="/queues")
 
 
