@@ -16,7 +16,9 @@ import httpx
 from ottla.client import NewTopic, OffsetAndMetadata, TopicPartition
 from ottla.client.sync import Admin, Producer
 from ottla.testing.cluster import LocalCluster, free_ports
+from tests.kit.mirroring import Copy
 from tests.kit.waiting import wait_until
+from tests.kit.wire import Wire
 
 BOARD = json.loads((Path(__file__).parents[2] / "docs" / "grafana.json").read_text())
 VARIABLES = {"$job": "ottla", "$group": ".*", "$__rate_interval": "5m"}
@@ -74,7 +76,13 @@ def test_the_board_shows_a_cluster(tmp_path: Path) -> None:
             ages_s = wait_until(lambda: len(found := sorted(query("ottla_group_lag_seconds"))) == 4 and found)
             assert ages_s[:2] == [0, 0]
             assert 3600 <= ages_s[2] <= ages_s[3] <= time.time() - hour_ago_s
-            for expression in (target["expr"] for panel in BOARD["panels"] for target in panel.get("targets", ())):
+            admin.queues.create("jobs")
+            with Wire(int(servers.split(",")[0].rpartition(":")[2])) as wire:
+                Copy(wire).create().report(source_end_offset=100, copied_offset=0)
+            # The report of the copy counts for a minute, and its panels are the last.
+            for expression in (
+                target["expr"] for panel in BOARD["panels"][::-1] for target in panel.get("targets", ())
+            ):
                 wait_until(
                     lambda e=expression: producer.send_and_wait("busy", b"v") and query(e), expression, pause_s=0.3
                 )
