@@ -214,6 +214,17 @@ def test_a_redrive_into_a_full_queue_loses_nothing(node: EmbeddedBroker) -> None
     assert queues.describe("tight").dead == 1
 
 
+def test_redriven_jobs_are_counted_without_their_marker(node: EmbeddedBroker, ottla: Ottla) -> None:
+    node.admin.queues.create("exact")
+    with Producer(node.bootstrap_servers) as producer:
+        producer.send_many([b"job"] * 3, topic="exact")
+    take(node, "exact", 3, "reject")
+    described(ottla, node, "exact", dead=3)
+    assert node.admin.queues.redrive("exact").moved == 3
+    wait_until(lambda: len(node.records("exact")) == 6 and node.admin.queues.describe("exact").used_bytes)
+    described(ottla, node, "exact", waiting=3)
+
+
 def test_a_redrive_moves_what_fits(node: EmbeddedBroker, ottla: Ottla) -> None:
     node.admin.queues.create("half", partitions=2)
     jobs = [random.Random(number).randbytes(10_000) for number in range(20)]

@@ -34,7 +34,7 @@ from ottla.broker.network.time_slices import pause
 from ottla.broker.rpc.broker_peers import BrokerPeers
 from ottla.broker.share.core.records import RecordState
 from ottla.broker.share.core.sessions import ShareKey
-from ottla.broker.share.reads import READ_BYTES, is_control
+from ottla.broker.share.reads import INLINE_READ_BYTES, READ_BYTES, is_control
 from ottla.broker.share.runtime import SharePartitions
 from ottla.broker.share.settings import ShareSettingsTable
 from ottla.broker.storage.reads import through_bucket
@@ -156,7 +156,11 @@ class Deliveries:
             with suppress(KafkaError):  # the other figures do not wait for the bucket
                 read = partial(_first_record, native, start, committed_only=settings.committed_only)
                 offset, oldest_ms = await through_bucket(partial(in_thread, read), wait_s=TIMESTAMP_WAIT_S)
+                undelivered = range(max(offset, delivered_end), end)
+                count = partial(_skipped, native, undelivered, committed_only=settings.committed_only)
                 waiting -= max(0, min(offset, end) - delivered_end)
+                if undelivered:
+                    waiting -= await through_bucket(partial(in_thread, count), wait_s=TIMESTAMP_WAIT_S)
         led, history = self._partitions.get(key), self._partitions.history(key)
         return ShareDeliveries(
             waiting=waiting,
@@ -176,6 +180,16 @@ def _queue_partitions(image: MetadataImage) -> Iterator[ShareKey]:
         group_id = configs.get(QUEUE_GROUP) if resource.type == ResourceType.TOPIC else None
         if group_id and (topic := image.topic(resource.name)) is not None:
             yield from (ShareKey(group_id, topic.topic_id, index) for index in topic.partitions)
+
+
+def _skipped(native: Partition, offsets: range, *, committed_only: bool) -> int:
+    """Count the markers and aborted records among the first of some offsets, which makes a short queue exact."""
+    data, batches = native.read_batches(offsets.start, max_bytes=INLINE_READ_BYTES, committed_only=committed_only)
+    return sum(
+        max(0, min(last + 1, offsets.stop) - max(first, offsets.start))
+        for first, last, position, is_aborted in batches
+        if is_aborted or is_control(data, position)
+    )
 
 
 def _first_record(native: Partition, offset: int, *, committed_only: bool) -> tuple[int, int]:

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class JobCounts:
-    """The unfinished records of a share group. Markers and aborted records count until the group reaches them.
+    """The unfinished records of a share group. Markers and aborted records far ahead of the group count too.
 
     Attributes:
         waiting: Records that a worker could take now.
