@@ -118,6 +118,7 @@ class QueueWorld(World):
         request = configs.IncrementalAlterConfigsRequest(resources=(group,))
         await client.ask(None, ApiKey.INCREMENTAL_ALTER_CONFIGS, 1, request, lambda all: all.responses[0])
         of_topic = queue_configs(QUEUE) | {"segment.ms": "3000"} | self.limits.configs
+        of_topic |= {"local.retention.ms": "-2"} if self.storage else {}
         await client.create(QUEUE, configs=of_topic, partitions=self.partitions)
         await self.limits.create_delay_topic(client)
         self.cluster_id = (await client.ask(None, ApiKey.METADATA, 9, MetadataRequest(topics=()))).cluster_id

@@ -10,7 +10,7 @@ import pytest
 
 import ottla
 from ottla.client import TopicPartition
-from ottla.client.sync import Producer
+from ottla.client.sync import Producer, ShareConsumer
 from ottla.errors import ErrorCode, KafkaError
 from ottla.testing.embedded_broker import EmbeddedBroker
 from ottla.testing.inspector import Inspector
@@ -92,6 +92,23 @@ def test_a_restart_and_a_reset_of_the_group_protect_jobs_again(tmp_path: Path) -
         broker.start()
         broker.clock.advance(days=8)
         assert values(broker, "reset") == [JOB] * 2
+
+
+def test_jobs_after_a_held_one_stay_completed_across_a_restart(tmp_path: Path) -> None:
+    with ottla.embedded(tmp_path) as broker, ShareConsumer(broker.bootstrap_servers) as holder:
+        broker.admin.queues.create("held", backoff_ms=0)
+        with Producer[Any, Any](broker.bootstrap_servers) as producer:
+            producer.send_many([b"first", *[b"other"] * 2500], topic="held")
+        holder.subscribe("held")
+        (job,) = wait_until(holder.acquire)
+        finish(broker, "held", 2500)
+        holder.release(job)
+    with ottla.embedded(tmp_path) as broker, ShareConsumer(broker.bootstrap_servers) as worker:
+        worker.subscribe("held")
+        assert [job.value for job in wait_until(lambda: worker.poll(200))] == [b"first"]
+        jobs = broker.admin.queues.describe("held").jobs
+        assert jobs is not None
+        assert (jobs.waiting, jobs.running, jobs.retrying) == (0, 1, 0)
 
 
 def test_a_full_queue_rejects_until_workers_catch_up(broker: EmbeddedBroker) -> None:
