@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import gc
+import weakref
 from collections.abc import Callable
 
 import pytest
@@ -63,6 +65,19 @@ def test_cancelling_a_chain_cancels_the_reply_that_it_waits_for(expected: str) -
         first.complete(lambda: 1)
     whole.cancel()
     assert dropped == [expected]
+
+
+def test_a_completed_chain_frees_its_request_without_a_garbage_collection() -> None:
+    request = {"a set, because it can be referenced weakly"}
+    is_kept, first = weakref.ref(request), PendingReply(lambda: None)
+    chained(first, request.__contains__).then(counted)
+    gc.disable()
+    try:
+        first.complete(lambda: 1)
+        del request, first
+        assert is_kept() is None
+    finally:
+        gc.enable()
 
 
 def test_a_waiting_task_receives_the_result() -> None:

@@ -30,7 +30,7 @@ class PendingReply:
         Args:
             on_cancelled: Called when the reply is cancelled. `complete` must not be called after that.
         """
-        self._on_cancelled = on_cancelled
+        self._on_cancelled: Callable[[], object] | None = on_cancelled
         self._steps: list[Callable[[Get], Any]] = []
         self.outcome: Get | None = None
         """The result before any step is applied, or None while the reply is pending."""
@@ -42,15 +42,17 @@ class PendingReply:
 
     def complete(self, get: Get) -> None:
         """Set the result and run the steps. Only an error from the last step propagates."""
-        self.outcome = get
-        if self._steps:
-            for step in self._steps:
+        # The callbacks usually refer to this reply. Such a cycle would keep the request until a garbage collection.
+        steps, self._steps, self._on_cancelled, self.outcome = self._steps, [], None, get
+        if steps:
+            for step in steps:
                 get = partial(step, get)
             get()
 
     def cancel(self) -> None:
-        """Cancel the reply without running any step."""
-        self._on_cancelled()
+        """Cancel the reply without running any step, unless it is completed."""
+        if self._on_cancelled is not None:
+            self._on_cancelled()
 
     async def wait(self) -> Any:
         """Wait for the result, and return or raise it. Cancelling the task cancels the reply."""

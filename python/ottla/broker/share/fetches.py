@@ -90,7 +90,7 @@ class Acknowledging:
             self.errors[led.at] = KafkaError(error)
         del self._waiting[led]
         if not self._waiting and self._reply is not None:
-            self._reply.complete(lambda: self.errors)
+            self._reply.complete(self.errors.copy)
 
     def result(self) -> dict[TopicPartition, KafkaError | None] | PendingReply:
         """Return the error of each partition, which is pending until all writes have succeeded or failed."""
@@ -376,7 +376,7 @@ class ShareFetches:
         if not is_open:
             self._retire(fetch.key.group_id)
         if fetch.reply is not None:
-            fetch.reply.complete(lambda: fetch.found)
+            fetch.reply.complete(fetch.found.copy)
 
     async def _read_and_proceed(self, fetch: _Fetch, led: LedSharePartition, read: Read) -> None:
         chunk = None
