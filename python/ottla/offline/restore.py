@@ -263,10 +263,8 @@ async def _plan(bucket: Bucket, at_ms: int | None, directory: Path | None, gener
         elif not await _read_records(name, plan, tails, arrivals, at_ms, directory):
             del topics[name]
     producer_ids = [transaction.producer_id for transaction in plan.state.transactions.values()]
-    plan.first_producer_id = max(
-        max(image.next_producer_id, newest.next_producer_id, *producer_ids) + PRODUCER_ID_MARGIN,
-        unused_producer_id(wall_ms()),
-    )
+    producer_ids += image.next_producer_id, newest.next_producer_id, unused_producer_id(newest.configs, wall_ms())
+    plan.first_producer_id = max(producer_ids) + PRODUCER_ID_MARGIN
     _decide_transactions(plan)
     _describe(plan, is_past=at_ms is not None)
     restored = plan.restored

@@ -33,7 +33,7 @@ from tests.golden.lab import versions as versions_of
 from tests.golden.probes.transactions import Client
 
 UNKNOWN_ID = 10_000_000
-"""Higher than any producer id that a broker issues here."""
+"""A producer id that no broker issues here."""
 SEQUENCE_MAX = 2**31 - 2
 
 

@@ -445,9 +445,8 @@ class ControllerRuntime:
             random=self._random,
             now_ms=self._monotonic_ms(),
         )
-        if image.brokers:
-            # This may be a copy of the metadata log, whose original has issued the next ids.
-            controller.producer_ids.id_min = history.unused_producer_id(self._wall_clock())
+        # The original of a copied metadata log has issued the next ids, and a migration's source the lowest ones.
+        controller.producer_ids.id_min = history.unused_producer_id(image.configs, self._wall_clock())
         controller.features.connected = lambda: {i: h.features for i, h in self.voters.connected.items() if h.endpoints}
         if self._predecessor is not None:
             # Count the session timeout of the previous leader's broker from that node's last message. Otherwise, its

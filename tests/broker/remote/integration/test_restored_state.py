@@ -37,6 +37,7 @@ from ottla.testing.embedded import EmbeddedBroker
 from tests.kit.buckets import DISKLESS, TIERED, bucket_settings, newest_snapshot, numbered, produce, wait_offloaded
 from tests.kit.commands import Ottla
 from tests.kit.commands import ottla as command  # noqa: F401
+from tests.kit.mirroring import Copy
 from tests.kit.waiting import wait_until
 from tests.kit.wire import Wire
 
@@ -276,16 +277,20 @@ def test_tails_are_deleted_once_manifests_cover_them(tmp_path: Path) -> None:
         assert [each.group for each in dry_run(f"file://{tmp_path}").by_group] == ["readers"]
 
 
-def test_a_copied_directory_issues_no_producer_id_again(tmp_path: Path) -> None:
+@pytest.mark.parametrize("is_migrated", [False, True])
+def test_a_copied_directory_issues_no_producer_id_again(tmp_path: Path, is_migrated: bool) -> None:
+    if is_migrated:
+        with ottla.embedded(tmp_path / "original") as broker, Wire(broker.port) as wire:
+            Copy(wire).create()
+
     def producer_id(directory: Path) -> int:
         with ottla.embedded(directory) as broker, Wire(broker.port) as wire:
             request = InitProducerIdRequest(transactional_id=None, transaction_timeout_ms=1)
             return int(wire.ask(ApiKey.INIT_PRODUCER_ID, 4, request).producer_id)
 
-    first = producer_id(tmp_path / "original")
+    producer_id(tmp_path / "original")
     shutil.copytree(tmp_path / "original", tmp_path / "copy")
     original = producer_id(tmp_path / "original")
-    assert first == 0
     assert producer_id(tmp_path / "copy") >= original + 1000
 
 

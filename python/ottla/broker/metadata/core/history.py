@@ -16,6 +16,7 @@ from typing import Final, NamedTuple, TypeAlias
 
 from ottla.broker.metadata.core.delta import InconsistentMetadata
 from ottla.broker.metadata.core.image import ConfigResource, MetadataImage
+from ottla.broker.metadata.core.mirrors import producer_id_min
 from ottla.broker.metadata.core.records import ConfigRecord
 
 Configs: TypeAlias = Mapping[ConfigResource, Mapping[str, str]]
@@ -90,9 +91,12 @@ def check_same_history(own: MetadataImage, received: MetadataImage) -> None:
         )
 
 
-def unused_producer_id(wall_ms: int) -> int:
-    """Return a producer id that no history has reached by this time. It is below 2**53, so JSON keeps it exact."""
-    return wall_ms * PRODUCER_IDS_PER_MS
+def unused_producer_id(configs: Configs, wall_ms: int) -> int:
+    """Return a producer id that no history has reached by this time.
+
+    It is below 2**53, so that JSON keeps it exact, unless a migration has moved the ids.
+    """
+    return producer_id_min(configs) + wall_ms * PRODUCER_IDS_PER_MS
 
 
 def first_producer_id(configs: Configs) -> int:
