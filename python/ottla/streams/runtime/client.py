@@ -83,6 +83,7 @@ class Changelog(NamedTuple):
     """The result of `changelog_marker`."""
     restores: int = 0
     """Changes when the cluster is restored, after which the same offsets hold other records."""
+    cluster_id: str = ""
 
 
 class ThreadClient:
@@ -254,11 +255,12 @@ class ThreadClient:
             if topic.name not in self._retention_ms:
                 self._retention_ms[topic.name] = await self._delete_retention_ms(topic.name)
             marker = changelog_marker(self.network.view.cluster_id, topic.name, topic.topic_id)
+            cluster_id = self.network.view.cluster_id or ""
             for partition, (first, end) in bounds.items():
                 if partition.topic == topic.name:
                     restores = restores_of(topic.partitions[partition.partition].leader_epoch)
                     found[partition] = Changelog(
-                        first, end, str(topic.topic_id), self._retention_ms[topic.name], marker, restores
+                        first, end, str(topic.topic_id), self._retention_ms[topic.name], marker, restores, cluster_id
                     )
         return found
 

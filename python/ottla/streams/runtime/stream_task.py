@@ -124,6 +124,8 @@ class StreamTask:
         facts = {f"id of {p.topic}": found.topic_id for p, found in changelogs.items()}
         facts["application"] = environment.settings.application_id  # a file system may ignore the case of its directory
         facts |= {f"history of {p.topic}": str(found.restores) for p, found in changelogs.items()}
+        # Two copies of a topic have the same id and similar leader epochs.
+        facts |= {f"cluster of {p.topic}": found.cluster_id for p, found in changelogs.items()}
         facts |= {f"format of {store}": environment.store_format(store) for store in environment.stores(self.task_id)}
         database = self._database = TaskDatabase(directory, node=node)
         self._wipe_if_unusable(database, changelogs, facts)

@@ -13,6 +13,7 @@ from typing import Final
 from msgspec import Struct
 from msgspec.structs import replace
 
+from ottla._common.position import RESTORE_EPOCH_STEP
 from ottla._common.queues import delay_topic
 from ottla._common.topics import METADATA_TOPIC, check_topic_name, collision_key, is_internal
 from ottla._protocol.messages.create_partitions import (
@@ -53,8 +54,11 @@ from ottla.broker.metadata.core.records import (
 )
 from ottla.errors import ErrorCode, KafkaError
 
-RECREATION_EPOCH_STEP: Final = 1000
-"""It also exceeds the changes of tiering that a deleted copy may have had, which count from its base epoch."""
+RECREATION_EPOCH_STEP: Final = RESTORE_EPOCH_STEP
+"""To clients with state from a deleted copy, the next one is like a restore: the same topic id has another history.
+
+It also exceeds the changes of tiering that a deleted copy may have had, which count from its base epoch.
+"""
 
 
 class _NewTopic(Struct, frozen=True, kw_only=True):
