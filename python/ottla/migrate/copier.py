@@ -253,6 +253,10 @@ class Copier:
 
     async def _prepare(self, copies: Sequence[PartitionCopy]) -> list[PartitionCopy]:
         """Find the target's log ends, and check the source's history up to them. Return the copies that may fetch."""
+        for copy in copies:
+            # An idle partition has no append that would fail after an unclean election.
+            if (epoch := self._target.view.leader_epoch(copy.at)) != copy.target_epoch:
+                copy.is_resumed, copy.target_epoch = False, epoch
         if lost := [copy for copy in copies if not copy.is_resumed]:
             await self._resume(lost)
         ready, view = [copy for copy in copies if copy.is_resumed and not copy.error], self._source.view

@@ -108,6 +108,23 @@ def test_a_standby_reports_what_happens_to_its_source(old: EmbeddedBroker, new: 
 
 
 @pytest.mark.soak
+def test_an_idle_standby_copies_again_what_the_target_has_lost(old: EmbeddedBroker, tmp_path: Path) -> None:
+    at, log = TopicPartition(old.create_topic("idle"), 0), tmp_path / "log"
+    with (
+        embedded(brokers=2, settings={"unclean.leader.election.enable": "true"}) as new,
+        following(old.bootstrap_servers, new.bootstrap_servers, log, "--topics", "idle"),
+    ):
+        wait_until(lambda: log_end(new.admin, at) == 0, log.read_text)
+        leader = new.leader("idle")
+        (stale := next(broker for broker in new.brokers.values() if broker is not leader)).stop()
+        produce(old.bootstrap_servers, "idle", numbered(5))
+        wait_until(lambda: log_end(new.admin, at) == 5, log.read_text)
+        leader.stop()
+        stale.start()
+        wait_until(lambda: new.leader("idle") is stale and log_end(new.admin, at) == 5, log.read_text)
+
+
+@pytest.mark.soak
 def test_an_open_transaction_is_named(old: EmbeddedBroker, new: EmbeddedBroker) -> None:
     produce(old.bootstrap_servers, old.create_topic("open"), numbered(3))
     command = [*OTTLA, "migrate", "--from", old.bootstrap_servers, "--to", new.bootstrap_servers, "--topics", "open"]

@@ -74,6 +74,8 @@ class PartitionCopy:
     """The first offset of each of the source's leader epochs, as the target has stored them."""
     validated_epoch: int | None = None
     """The source's current leader epoch when its history was last checked. Fetches are fenced by it."""
+    target_epoch: int = -1
+    """The target's leader epoch before `end` was read. A later leader may have lost records."""
     source_start: int = 0
     source_stable: int = -1
     source_end: int = -1
