@@ -11,8 +11,9 @@ from contextlib import suppress
 from typing import Any, Final
 
 from ottla.client import Acl, AclPermission, Admin, ResourceType
+from ottla.console.formatting import counted
 from ottla.errors import ErrorCode, KafkaError
-from ottla.migrate.plan import SCHEMAS_TOPIC, Report, some_of
+from ottla.migrate.plan import Report, some_of
 from ottla.migrate.requests import Mirrors, slices
 
 ACL: Final = "acl/"
@@ -105,9 +106,6 @@ class Access:
 
 async def list_omissions(source: Admin, report: Report, *, with_acls: bool) -> None:
     """Report what the source has and a migration leaves behind, as far as its login may see that."""
-    await source.network.refresh([SCHEMAS_TOPIC])
-    if source.network.view.errors.get(SCHEMAS_TOPIC) is ErrorCode.TOPIC_AUTHORIZATION_FAILED:
-        report.omit(f"any groups and topics that the source's login may not describe, such as {SCHEMAS_TOPIC}")
     try:
         if users := await source.access.users():
             report.omit(f"the passwords of the SCRAM users {some_of(users)}. Set them with `ottla users`")
@@ -115,11 +113,11 @@ async def list_omissions(source: Admin, report: Report, *, with_acls: bool) -> N
         report.omit(f"passwords. The source does not list its SCRAM users: {error}")
     with suppress(KafkaError):
         if tokens := await source.tokens.describe():
-            report.omit(f"{len(tokens)} delegation tokens. Create new ones")
-    for name, read in () if with_acls else (("ACLs", source.access.acls), ("quotas", source.access.quotas)):
+            report.omit(f"{counted(len(tokens), 'delegation token')}. Create new ones")
+    for name, read in () if with_acls else (("ACL", source.access.acls), ("quota", source.access.quotas)):
         with suppress(KafkaError):
             if found := await read():
-                report.omit(f"{len(found)} {name}. --acls copies them")
+                report.omit(f"{counted(len(found), name)}. --acls copies ACLs and quotas")
     with suppress(KafkaError):
         entries = await source.configs.describe(ResourceType.BROKER, "")
         # A controller sets min.insync.replicas=1 by itself.

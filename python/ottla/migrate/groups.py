@@ -8,7 +8,10 @@ from typing import Any, Final
 
 import anyio
 
+from ottla._protocol.messages.heartbeat import HeartbeatRequest
+from ottla._protocol.versions import ApiKey
 from ottla.client import Admin, ConfigSource, GroupListing, ResourceType, TopicPartition
+from ottla.console.formatting import counted
 from ottla.errors import ErrorCode, KafkaError
 from ottla.migrate.core.groups import offsets_to_commit
 from ottla.migrate.plan import Report, Selection
@@ -22,6 +25,7 @@ UNUSED: Final = "unused"
 """The kind of a group that has only settings."""
 DEAD_LETTER_TOPIC: Final = "errors.deadletterqueue.topic.name"
 HAS_MEMBERS: Final = (ErrorCode.UNKNOWN_MEMBER_ID, ErrorCode.NON_EMPTY_GROUP)
+PERMISSIONS: Final = "The source's login needs Describe on it, and the target's Read, DescribeConfigs and AlterConfigs"
 
 
 def _with_members(groups: Collection[GroupListing]) -> set[str]:
@@ -50,6 +54,10 @@ class Groups:
         """The groups that have members in the target, and keep their offsets there."""
         self.active_in_source: set[str] = set()
         self._written: dict[str, tuple[Any, float]] = {}
+        self._own: dict[str, tuple[str, dict[TopicPartition, Any]]] = {}
+        """Each group's kind, and the last offset that this process has set for each partition."""
+        self._absent: dict[str, set[TopicPartition]] = {}
+        """Those of the partitions for which the source had no offset in the last round."""
         self._settings: dict[str, Mapping[str, str]] = {}
         self._planned: set[str] = set()
         """The topics that a dry run would have copied."""
@@ -72,6 +80,9 @@ class Groups:
         self._planned = {at.topic for at in ends} if self._is_dry else set()
         kinds = dict.fromkeys(queues, "share") | {group.group_id: group.kind.lower() for group in listed}
         existing = {group.group_id for group in listed}
+        # An unlisted group may only be hidden, so its offsets are still requested.
+        unlisted = {group: kind for group, (kind, own) in self._own.items() if own and group not in existing}
+        kinds, existing = kinds | unlisted, existing | unlisted.keys()
         # A group may have settings before it exists. Listing those needs DescribeConfigs on the cluster.
         with suppress(KafkaError):
             configured = await self._source.configs.list_resources(ResourceType.GROUP) if ends else []
@@ -82,12 +93,15 @@ class Groups:
             for group in waiting:
                 try:
                     await self._sync_group(group, kinds[group], ends if group in existing else {}, queues, is_final)
+                    if group in unlisted and not self._own[group][1]:
+                        await self._delete_if_unused(group)
                 except KafkaError as error:
                     if error.code in HAS_MEMBERS:
                         self.active.add(group)
                         self.copied.discard(group)
                     else:
-                        self._report.fail(f"group {group}", error)
+                        advice = f". {PERMISSIONS}" if error.code is ErrorCode.GROUP_AUTHORIZATION_FAILED else ""
+                        self._report.fail(f"group {group}", f"{str(error).rstrip('.')}{advice}")
 
         async with anyio.create_task_group() as tasks:
             for _ in range(CONCURRENT_GROUPS):
@@ -118,10 +132,56 @@ class Groups:
             read_only = {topic.name for topic in described.topics if not topic.is_promoted}
             if allowed := {partition: at for partition, at in offsets.items() if partition.topic in read_only}:
                 await write(group, allowed)
+                self._own.setdefault(group, (kind, {}))[1].update(allowed)
             self._written[group] = offsets, anyio.current_time()
+        if offsets and self._is_dry:
+            # It needs the same permission as a commit, and changes nothing.
+            beat = await self._target.network.send_any(ApiKey.HEARTBEAT, HeartbeatRequest(group_id=group))
+            if beat.error_code is ErrorCode.GROUP_AUTHORIZATION_FAILED:
+                raise KafkaError(beat.error_code, f"the target: {beat.error_code.name}")
         if offsets:
             self.copied.add(group)
             self.active.discard(group)
+        if ends and group in self._own:
+            absent = (self._own[group][1].keys() & ends.keys()) - offsets.keys()
+            # Deleting a topic deletes its offsets too, and a broker's metadata may show that only in the next round.
+            if gone := absent & self._absent.get(group, set()):
+                await self._remove_offsets(group, gone)
+            self._absent[group] = absent - gone
+
+    async def _target_offsets(self, group: str) -> Mapping[TopicPartition, Any]:
+        if self._own[group][0] == "share":
+            return await self._target.groups.share_offsets(group)
+        return await self._target.offsets.committed(group)
+
+    async def _remove_offsets(self, group: str, gone: Collection[TopicPartition]) -> None:
+        """Remove the copies of deleted offsets, unless the group has changed them in the target."""
+        (kind, own), network, groups = self._own[group], self._source.network, self._target.groups
+        await network.refresh(names := {at.topic for at in gone})
+        there, copies = await self._target_offsets(group), (await self._mirrors.describe(names)).topics
+        topics = {t.name for t in copies if not t.is_promoted and t.topic_id == network.view.topic_id(t.name)}
+        stale = [at for at in gone if at.topic in topics and there.get(at) == own[at]]
+        try:
+            if kind == "share":  # its state can be deleted only by topic
+                if whole := {at.topic for at in stale} - {at.topic for at in there.keys() - stale}:
+                    await groups.delete_share_offsets(group, whole)
+            elif stale:
+                await groups.delete_offsets(group, stale)
+        except KafkaError as error:
+            if error.retriable:
+                raise
+            advice = ". Its login needs Delete on the group" * (error.code is ErrorCode.GROUP_AUTHORIZATION_FAILED)
+            self._report.notice(f"the target keeps offsets that the source has deleted: {error}{advice}")
+        for at in gone:
+            del own[at]
+        self._written.pop(group, None)
+        if not own:
+            self.copied.discard(group)
+
+    async def _delete_if_unused(self, group: str) -> None:
+        with suppress(KafkaError):  # a group without offsets is harmless, and expires
+            if not await self._target_offsets(group):
+                await self._target.groups.delete(group)
 
     async def _share_offsets(
         self, group: str, ends: Mapping[TopicPartition, int], is_final: bool
@@ -142,7 +202,7 @@ class Groups:
             elif is_final and (done := row.log_end_offset - row.committed - row.lag) > 0:
                 self._report.omit(
                     f"the acknowledgements of share group {group} after offset {row.committed} of {row.partition}, "
-                    f"its start offset. Up to {done} finished records will be delivered again"
+                    f"its start offset. Up to {counted(done, 'finished record')} will be delivered again"
                 )
         return starts
 

@@ -6,6 +6,7 @@ import math
 import shlex
 from collections.abc import Collection, Mapping
 from contextlib import suppress
+from functools import partial
 from typing import Any, Final
 
 import anyio
@@ -13,7 +14,7 @@ import anyio
 from ottla._common.queues import QUEUE_GROUP
 from ottla._protocol.messages.describe_mirrors import DescribedMirrorTopic
 from ottla.client import EARLIEST, LATEST, Admin, TopicPartition
-from ottla.console.formatting import size
+from ottla.console.formatting import counted, size
 from ottla.errors import KafkaError
 from ottla.migrate import requests
 from ottla.migrate.access import Access
@@ -24,6 +25,7 @@ from ottla.migrate.plan import SCHEMAS_TOPIC, MigrationError, Report, Selection,
 from ottla.migrate.requests import Mirrors
 from ottla.migrate.topics import REPLICATION_FACTOR, SourceTopic, Topics
 from ottla.migrate.verify import compare
+from ottla.migrate.visibility import check_visibility
 
 ROUND_S: Final = 2.0
 """How often `follow` checks for new topics and partitions, and copies the groups."""
@@ -153,12 +155,20 @@ class Migration:
 
     async def _begin(self, *, may_be_empty: bool = False) -> None:
         await self._sync_topics()
+        await self._check_visibility()
         if not self.topics.found and not self._report.errors and not may_be_empty:
             raise MigrationError(f"the source has no topic that matches --topics {','.join(self._selection.topics)}")
         doubts = {note.key for note in (await self._mirrors.describe((), notes=True)).notes}
         for copy in self._copies:
             copy.doubts_tombstones |= doubt_note(copy) in doubts
         await self._measure()
+
+    async def _check_visibility(self, *, with_groups: bool = True) -> None:
+        check = partial(check_visibility, self._source, self._selection, self._report, with_groups=with_groups)
+        try:
+            await self._source.network.retrying(check)
+        except KafkaError as error:
+            self._report.fail("hidden topics", f"the source cannot tell whether it has any: {error}")
 
     async def _sync_others(self, *, is_final: bool, ends: Mapping[TopicPartition, int] | None = None) -> None:
         """Copy the groups and ACLs, and report the partitions that have stopped."""
@@ -233,6 +243,8 @@ class Migration:
     async def verify(self) -> None:
         """Compare each selected partition, and report its first difference."""
         views, self.verified = await self.topics.selected(), 0
+        if not self.topics.found:
+            await self._check_visibility(with_groups=False)
         if not views and not self._report.errors:
             raise MigrationError(f"the source has no topic that matches --topics {','.join(self._selection.topics)}")
         there = {view.name: view for view in await self._target.topics.list_topics()}
@@ -270,8 +282,8 @@ class Migration:
             for _ in range(CONCURRENT_COMPARISONS):
                 tasks.start_soon(work)
         if self.uncopied:
-            total = sum(self.uncopied.values())
-            self._report.notice(f"the copy lacks the last {total} offsets of {some_of(self.uncopied)}: not compared")
+            total = counted(sum(self.uncopied.values()), "offset")
+            self._report.notice(f"the copy lacks {total} at the end of {some_of(self.uncopied)}: not compared")
 
     async def promote(self, *, force: bool, verify: bool) -> None:
         """Complete the copy, check that the source has stopped growing, and make the topics writable."""
@@ -290,9 +302,11 @@ class Migration:
         if verify:
             await self.verify()
         await self._check_growth(ends, force=force)
-        for name in (await self.topics.selected()).keys() - self.topics.found.keys():
-            if f"topic {name}" not in self._report.errors:
-                self._report.fail(f"topic {name}", "it was just created in the source")
+        for name, view in (await self.topics.selected()).items():
+            known = self.topics.found.get(name)
+            is_new = known is None or len(view.partitions) > len(known.view.partitions)
+            if is_new and f"topic {name}" not in self._report.errors:
+                self._report.fail(f"topic {name}", "it was just created or given more partitions in the source")
         if self._report.errors and not force:
             self._report.notice("nothing was promoted. Remove these causes and run the command again, or add --force")
             return
@@ -308,7 +322,7 @@ class Migration:
             await self._check_promoted()
         if self.groups.active_in_source:
             groups = some_of(self.groups.active_in_source)
-            self._report.notice(f"{groups} still have members in the source. Their later commits are not copied")
+            self._report.notice(f"the source still has members of {groups}. Their later commits are not copied")
         if (schemas := self.topics.found.get(SCHEMAS_TOPIC)) and not schemas.is_promoted:
             self._report.notice(f"no schema can be registered in the target until --topics includes {SCHEMAS_TOPIC}")
 

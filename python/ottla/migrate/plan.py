@@ -13,6 +13,7 @@ from ottla.console.formatting import some
 
 SCHEMAS_TOPIC: Final = "_schemas"
 NAMES_MAX: Final = 10
+EVERYTHING: Final = (".*",)
 
 
 class MigrationError(Exception):
@@ -28,9 +29,9 @@ def some_of(names: Iterable[object]) -> str:
 class Selection:
     """The regular expressions of the command line."""
 
-    topics: tuple[str, ...] = (".*",)
+    topics: tuple[str, ...] = EVERYTHING
     exclude: tuple[str, ...] = ()
-    groups: tuple[str, ...] = (".*",)
+    groups: tuple[str, ...] = EVERYTHING
     exclude_configs: tuple[str, ...] = ()
 
     def names(self, topic: str) -> bool:
@@ -77,7 +78,7 @@ class Report:
         self.errors.pop(subject, None)
 
     def reconsider(self, kind: str) -> None:
-        """Remove the errors of all topics or all groups, before they are checked again."""
+        """Remove the errors of one kind of subject, such as topics, before they are checked again."""
         self.errors = {subject: text for subject, text in self.errors.items() if not subject.startswith(f"{kind} ")}
 
     def lose(self, text: str) -> None:

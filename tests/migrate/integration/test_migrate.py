@@ -187,6 +187,17 @@ def test_a_growing_source_is_promoted_only_by_force(
     assert ("growing-0 lacks the offsets 1 to 1" in ran.err, ran.json["promoted"]) == (True, ["growing"])
 
 
+def test_a_partition_that_is_added_at_the_last_moment_prevents_the_promotion(
+    old: EmbeddedBroker, new: EmbeddedBroker, run: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def add_partition(_: Any) -> None:
+        old.admin.topics.set_partition_count("widened", 2)
+        wait_until(lambda: log_end(old.admin, TopicPartition("widened", 1)) == 0)
+
+    monkeypatch.setattr(migration.Migration, "_check_tombstones", add_partition)
+    assert run(old, new, "--topics", old.create_topic("widened"), "--promote", status=1).json["promoted"] == []
+
+
 def test_a_forced_promotion_needs_no_source(new: EmbeddedBroker, run: Any, ottla: Ottla) -> None:
     with embedded() as old:
         for topic in ("orphan-1", "orphan-2"):

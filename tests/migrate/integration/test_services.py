@@ -8,12 +8,17 @@ from typing import Any
 import pytest
 
 from ottla import embedded
+from ottla._native import build_batch
+from ottla._protocol.messages.init_producer_id import InitProducerIdRequest
+from ottla._protocol.versions import ApiKey
 from ottla.client import Acl, AclOperation, AclPermission, AclResource, ResourceType, TopicPartition
 from ottla.client.sync import Producer, ShareConsumer
+from ottla.errors import ErrorCode
 from ottla.streams import Streams, StreamsBuilder, serdes
 from ottla.testing.embedded import EmbeddedBroker
 from tests.kit.buckets import numbered, produce
 from tests.kit.waiting import wait_until
+from tests.kit.wire import Wire
 from tests.registry.integration.test_registry import call, register
 
 GUARDED = {
@@ -88,8 +93,8 @@ def test_only_copied_acls_and_quotas_are_removed(run: Any) -> None:
         for options in (["--dry-run"], []):
             errors = run(old, new, "--topics", ".*,hidden", *options, status=1).json["errors"]
             assert all("authoriz" in error.lower() for error in errors), errors
-            named = {"unreadable-0", "topic unwritable", "topic hidden", "topic undescribed"}
-            assert {error.partition(":")[0] for error in errors} == named | (set() if options else {"group locked"})
+            named = {"unreadable-0", "topic unwritable", "topic hidden", "topic undescribed", "group locked"}
+            assert {error.partition(":")[0] for error in errors} == named
         assert len(new.records("plain")) == 2
 
 
@@ -116,7 +121,7 @@ def test_a_queue_keeps_its_settings_and_its_unfinished_and_delayed_jobs(run: Any
         assert (planned["errors"], planned["not_copied"]) == ([], [])
         assert "there is no topic dlq.idle" in run(old, new, "--dry-run", "--exclude", "dlq.idle").err
         assert (
-            "Up to 1 finished records will be delivered again"
+            "Up to 1 finished record will be delivered again"
             in run(old, new, "--topics", "jobs,idle", "--promote", "--verify").err
         )
         assert new.admin.groups.share_offsets("jobs") == {at: 1}
@@ -140,28 +145,47 @@ def test_a_share_group_that_has_not_begun_keeps_its_settings(
 
 
 @pytest.mark.soak
-def test_a_streams_application_continues_with_its_state(run: Any, tmp_path: Path) -> None:
+@pytest.mark.parametrize("rehearsal", [None, "in the target", "in another cluster"])
+def test_a_streams_application_continues_with_its_state(run: Any, tmp_path: Path, rehearsal: str | None) -> None:
     text: Any = {"key_serde": serdes.STRING, "value_serde": serdes.STRING}
     builder = StreamsBuilder()
     builder.stream("words", **text).group_by(lambda _, word: word).count().to_stream().map_values(str).to(
         "counts", **text
     )
 
-    def count(broker: EmbeddedBroker, total: int) -> None:
-        produce(broker.bootstrap_servers, "words", [b"word"] * 3)
+    def count(broker: EmbeddedBroker, word: bytes, host: str, total: int) -> list[int]:
+        produce(broker.bootstrap_servers, "words", [word] * 3)
         config = {
             "application.id": "counter",
             "bootstrap.servers": broker.bootstrap_servers,
-            "state.dir": str(tmp_path),
+            "state.dir": str(tmp_path / host),
         }
         config |= {"processing.guarantee": "exactly_once_v2", "statestore.cache.max.bytes": "0"}
         with Streams(builder.build(), config):
             wait_until(lambda: len(broker.records("counts", read_committed=True)) >= total)
-        assert [int(r.value or b"") for r in broker.records("counts", read_committed=True)] == [*range(1, total + 1)]
+        return [int(record.value or b"") for record in broker.records("counts", read_committed=True)]
 
-    with embedded() as old, embedded() as new:
+    with embedded() as old, embedded() as new, embedded() as other:
         for topic in ("words", "counts"):
             old.create_topic(topic)
-        count(old, 3)
+        count(old, b"word", "old" if rehearsal else "new", 3)
+        if rehearsal:
+            # The local state that this leaves has the ids of the topics, and an offset that they will reach.
+            run(old, stage := new if rehearsal == "in the target" else other, "--promote")
+            count(stage, b"trial", "new", 6)
+            stage.admin.topics.delete([view.name for view in old.admin.topics.list_topics() if view.name[0] != "_"])
+        count(old, b"word", "old" if rehearsal else "new", 6)
+        count(old, b"more", "old" if rehearsal else "new", 9)
         run(old, new, "--promote", "--verify")
-        count(new, 6)
+        assert count(new, b"word", "new", 12) == [1, 2, 3, 4, 5, 6, 1, 2, 3, 7, 8, 9]
+
+
+def test_running_producers_of_both_clusters_lose_no_record(run: Any) -> None:
+    with embedded() as old, embedded() as new, Wire(old.port) as there, Wire(new.port) as here:
+        request = InitProducerIdRequest(transactional_id=None)
+        ids = {wire: wire.ask(ApiKey.INIT_PRODUCER_ID, 4, request).producer_id for wire in (there, here)}
+        run(old, new, "--topics", old.create_topic("both"), "--promote")
+        for wire, value in ((here, b"local"), (there, b"moved")):
+            batch = build_batch([(None, value, 1, ())], producer_id=ids[wire], producer_epoch=0, base_sequence=0)
+            assert here.produce_batch("both", batch).error_code is ErrorCode.NONE
+        assert here.values("both") == [b"local", b"moved"]
