@@ -96,7 +96,7 @@ class Copier:
         """
         self._is_following, self._stale = follow, {"source", "target"}
         for copy in self.copies.values():
-            copy.goal, copy.is_fetched, copy.trouble = None, False, None
+            copy.goal, copy.is_fetched, copy.is_overtaken, copy.trouble = None, False, False, None
         running: set[int] = set()
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(self._keep_reporting)
@@ -255,8 +255,7 @@ class Copier:
         """Find the target's log ends, and check the source's history up to them. Return the copies that may fetch."""
         for copy in copies:
             # An idle partition has no append that would fail after an unclean election.
-            if (epoch := self._target.view.leader_epoch(copy.at)) != copy.target_epoch:
-                copy.is_resumed, copy.target_epoch = False, epoch
+            copy.is_resumed &= copy.target_epoch in (None, self._target.view.leader_epoch(copy.at))
         if lost := [copy for copy in copies if not copy.is_resumed]:
             await self._resume(lost)
         ready, view = [copy for copy in copies if copy.is_resumed and not copy.error], self._source.view
@@ -271,6 +270,8 @@ class Copier:
 
     async def _resume(self, copies: Sequence[PartitionCopy]) -> None:
         ids, ends = _ids(copies), dict.fromkeys(copies, -1)
+        for copy in copies:
+            copy.target_epoch = self._target.view.leader_epoch(copy.at)
         found: list[tuple[PartitionCopy, Any]] = []
         # The first request fails and returns the log end. The second waits until the replicas have everything below it.
         for _ in range(2):
@@ -289,13 +290,13 @@ class Copier:
             return
         states = {(t.name, p.partition_index): p for t in described.topics for p in t.partitions}
         for copy, row in found:
-            if mismatch := requests.error_of(row):
-                self._fail([copy], "target", mismatch)  # another command is appending
+            end = probes[copy.at].end_offset
+            if (mismatch := requests.error_of(row)) and row.high_watermark < end:
+                self._fail([copy], "target", mismatch)  # otherwise, another command has only appended more
             else:
                 stored = states.get(copy.at, DescribedMirrorPartition())
                 age_ms = described.now_ms - stored.reported_ms
                 age_s = age_ms / 1000 + REPORT_AGE_MAX_S if age_ms >= 0 else math.inf
-                end = probes[copy.at].end_offset
                 copy.resume(row.log_start_offset, end, stored, age_s, anyio.current_time())
 
     async def _validate(self, copies: Sequence[PartitionCopy]) -> None:
@@ -406,3 +407,5 @@ class Copier:
         for copy, row in self._succeeded("target", appends, rows):
             if row.error_code is ErrorCode.NONE:
                 copy.on_appended(appends[copy])
+            else:
+                copy.on_mismatch(row.high_watermark)

@@ -8,9 +8,11 @@ from typing import Any, Final
 
 import anyio
 
+from ottla._common.topics import is_valid_name
 from ottla._protocol.messages.heartbeat import HeartbeatRequest
 from ottla._protocol.versions import ApiKey
 from ottla.client import Admin, ConfigSource, GroupListing, ResourceType, TopicPartition
+from ottla.connect.connectors.mirror.config import matches
 from ottla.console.formatting import counted
 from ottla.errors import ErrorCode, KafkaError
 from ottla.migrate.core.groups import offsets_to_commit
@@ -80,6 +82,9 @@ class Groups:
         self._planned = {at.topic for at in ends} if self._is_dry else set()
         kinds = dict.fromkeys(queues, "share") | {group.group_id: group.kind.lower() for group in listed}
         existing = {group.group_id for group in listed}
+        for name in self._selection.groups:
+            if is_valid_name(name) and not any(matches([name], group) for group in kinds):
+                self._report.notice(f"the source shows no group {name}")
         # An unlisted group may only be hidden, so its offsets are still requested.
         unlisted = {group: kind for group, (kind, own) in self._own.items() if own and group not in existing}
         kinds, existing = kinds | unlisted, existing | unlisted.keys()

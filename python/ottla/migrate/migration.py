@@ -350,7 +350,7 @@ class Migration:
                 self._report.lose(f"{copy.at} lacks the offsets {copy.end} to {ends[copy.at] - 1}")
             elif not force and ends[copy.at] != before.get(copy.at):
                 is_queue = self.topics.found[copy.at.topic].is_queue
-                remedy = "Stop its producers" + (". Delayed jobs also move: --force loses none of them" * is_queue)
+                remedy = "Stop its producers" + (". Delayed jobs also move: stop --follow, and add --force" * is_queue)
                 self._report.fail(str(copy.at), f"the source still grows, to offset {ends[copy.at]}. {remedy}")
 
     async def _check_promoted(self) -> None:

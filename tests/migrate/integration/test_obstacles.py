@@ -14,6 +14,7 @@ from ottla import embedded
 from ottla._native import build_batch
 from ottla.client import EARLIEST, OffsetAndMetadata, TopicPartition
 from ottla.client.sync import Producer
+from ottla.migrate import requests
 from ottla.testing.embedded import EmbeddedBroker
 from tests.kit.buckets import listed, numbered, produce
 from tests.kit.migration import following, log_end, stored
@@ -105,6 +106,29 @@ def test_a_standby_reports_what_happens_to_its_source(old: EmbeddedBroker, new: 
         wait_until(lambda: log_end(new.admin, again) == 9, log.read_text)
         process.terminate()
         assert (process.wait(60), "to 21 of b-overtaken-0" in log.read_text()) == (1, True)
+
+
+def test_a_run_ends_although_another_command_wins_every_append(
+    old: EmbeddedBroker, new: EmbeddedBroker, run: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    at, append = TopicPartition(old.create_topic("raced"), 0), requests.append
+    run(old, new, "--topics", "raced")
+    produce(old.bootstrap_servers, "raced", numbered(3))
+    old.admin.groups.set_offsets("racer", {at: 3})
+
+    losses = []
+
+    async def append_twice(cluster: Any, rows: Any, ids: Any) -> Any:
+        if (found := await append(cluster, rows, ids)) and rows[at].records:
+            losses.append(rows[at].end_offset)
+            assert losses == [3], "it chases the other command"
+            produce(old.bootstrap_servers, "raced", [b"more"])
+            return await append(cluster, rows, ids)
+        return found
+
+    monkeypatch.setattr(requests, "append", append_twice)
+    run(old, new, "--topics", "raced")
+    assert (log_end(new.admin, at), new.admin.offsets.committed("racer")[at].offset) == (3, 3)
 
 
 @pytest.mark.soak

@@ -74,7 +74,7 @@ class PartitionCopy:
     """The first offset of each of the source's leader epochs, as the target has stored them."""
     validated_epoch: int | None = None
     """The source's current leader epoch when its history was last checked. Fetches are fenced by it."""
-    target_epoch: int = -1
+    target_epoch: int | None = None
     """The target's leader epoch before `end` was read. A later leader may have lost records."""
     source_start: int = 0
     source_stable: int = -1
@@ -83,6 +83,8 @@ class PartitionCopy:
     """The source's high watermark at the start of this pass."""
     is_fetched: bool = False
     """Whether this pass has applied a fetch, and with it the source's log start offset."""
+    is_overtaken: bool = False
+    """Whether another command has reached this pass's goal. On a busy partition, it may win every append."""
     follows_start: bool = True
     has_begun: bool = False
     requested_s: float = 0.0
@@ -110,7 +112,8 @@ class PartitionCopy:
 
     @property
     def is_done(self) -> bool:
-        return self.is_fetched and self.is_resumed and self.goal is not None and self.end >= self.goal
+        is_current = self.is_overtaken or (self.is_fetched and self.is_resumed)
+        return is_current and self.goal is not None and self.end >= self.goal
 
     @property
     def is_blocked(self) -> bool:
@@ -257,6 +260,11 @@ class PartitionCopy:
         if append.new_epoch is not None:
             self.epochs[append.new_epoch] = self.position
         self.doubts_tombstones |= append.raises_doubt
+
+    def on_mismatch(self, high_watermark: int) -> None:
+        """Handle an append that has found another log end. The copy must resume before its next one."""
+        if self.goal is not None and high_watermark >= max(self.goal, self.end + 1):
+            self.end, self.is_overtaken, self.has_begun, self.trouble = high_watermark, True, True, None
 
     def on_appended(self, append: Append) -> None:
         request = append.request
