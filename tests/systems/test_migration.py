@@ -17,7 +17,7 @@ from typing import Any
 import pytest
 
 from bench.servers import ApacheKafka
-from ottla.client import Acl, AclOperation, AclResource, NewTopic, OffsetAndMetadata, TopicPartition
+from ottla.client import Acl, AclOperation, AclPermission, AclResource, NewTopic, OffsetAndMetadata, TopicPartition
 from ottla.client.sync import Admin, Producer
 from ottla.testing.broker import BrokerProcess
 from ottla.testing.cluster import LocalCluster
@@ -234,6 +234,17 @@ def test_kafka_3_with_tls_sasl_and_a_login_that_only_reads(tmp_path: Path, monke
             assert latest[0] == latest[1]
             assert target.offsets.committed("billing")[ORDERS].offset == 20
             assert (set(target.access.acls()), target.access.quotas()) == (set(acls), admin.access.quotas())
+
+            def is_hidden(subject: str) -> bool:
+                command = [*operating.OTTLA, "migrate", "--from", both[0], "--to", *both[1:], "--dry-run"]
+                done = subprocess.run(command, capture_output=True, text=True, timeout=180, check=False)
+                return done.returncode == 1 and f"hidden {subject}: " in done.stderr
+
+            denial: Any = {"operation": AclOperation.ALL, "permission": AclPermission.DENY}
+            admin.access.create_acls([Acl(resource=AclResource.TOPIC, name="table", principal="User:ann", **denial)])
+            wait_until(lambda: is_hidden("topic table"))
+            admin.access.delete_acls([acl for acl in acls if acl.resource is not AclResource.TOPIC])
+            wait_until(lambda: is_hidden("groups"))
 
 
 def test_the_copy_resumes_after_random_kills(kafka: ApacheKafka, tmp_path: Path) -> None:
