@@ -21,7 +21,6 @@ from collections.abc import Awaitable, Callable, Coroutine
 from concurrent.futures import CancelledError, Future, InvalidStateError
 from contextlib import suppress
 from contextvars import Context
-from time import monotonic
 from typing import Any, TypeVar, cast
 
 import anyio
@@ -51,34 +50,19 @@ class _InterruptibleLock(_thread.RLock):  # type: ignore[misc]
             raise
 
 
-def _new_loop(lock: threading.RLock) -> tuple[asyncio.AbstractEventLoop, selectors.BaseSelector]:
-    """Create an event loop and its selector, which releases the lock while it sleeps.
-
-    Most wakeups are for one response that needs no task. The selector serves those without an iteration of the loop.
-    """
+def _unlocking_selector(lock: threading.RLock) -> selectors.BaseSelector:
+    """Create a selector that releases the lock while it sleeps."""
 
     # Defined late: gevent may replace `DefaultSelector` after this import, as under `gunicorn --preload`.
     class Selector(selectors.DefaultSelector):
         def select(self, timeout: float | None = None) -> list[tuple[selectors.SelectorKey, int]]:
-            ends_s, timers = None if timeout is None else monotonic() + timeout, len(loop._scheduled)
-            while True:
-                lock.release()
-                try:
-                    events = super().select(timeout)
-                finally:
-                    lock.acquire()
-                if loop._ready or len(events) != 1 or events[0][1] != selectors.EVENT_READ:
-                    return events
-                if (reader := events[0][0].data[0]) is None or reader._cancelled:
-                    return events
-                reader._run()
-                timeout = None if ends_s is None else ends_s - monotonic()
-                if loop._ready or len(loop._scheduled) != timers or (timeout is not None and timeout <= 0):
-                    return []
+            lock.release()
+            try:
+                return super().select(timeout)
+            finally:
+                lock.acquire()
 
-    selector = Selector()
-    loop: Any = asyncio.SelectorEventLoop(selector)
-    return loop, selector
+    return Selector()
 
 
 class ClientThread:
@@ -86,8 +70,8 @@ class ClientThread:
 
     def __init__(self) -> None:
         self.lock: threading.RLock = _InterruptibleLock() if sys.version_info[:2] == (3, 14) else threading.RLock()
-        self.loop: asyncio.AbstractEventLoop
-        self.loop, self._selector = _new_loop(self.lock)
+        self._selector = _unlocking_selector(self.lock)
+        self.loop: asyncio.AbstractEventLoop = asyncio.SelectorEventLoop(self._selector)
         self.loop.set_debug(False)  # it would reject the calls of other threads that hold the lock
         self._tasks: set[asyncio.Task[None]] = set()
         # Raise glibc's mmap threshold by allocating and freeing one large buffer, whose pages are never touched. glibc
