@@ -6,6 +6,7 @@ import random
 import signal
 import time
 from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -180,7 +181,8 @@ def test_results_come_back_through_rpc(broker: EmbeddedBroker, tmp_path: Path) -
         results = [shop.app.send_task("note", [name]) for name in "abc"]
         wait_until(results[0].ready)
         assert [result.get(timeout=30) for result in results] == list("abc")
-        shop.app.backend.result_consumer.stop()
+        with suppress(AttributeError):  # it has not started if polling found all results
+            shop.app.backend.result_consumer.stop()
 
 
 @pytest.mark.soak
