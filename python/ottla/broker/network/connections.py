@@ -21,7 +21,6 @@ from ottla.broker.config import BrokerConfig, InvalidConfig
 from ottla.broker.config.endpoints import Endpoint
 from ottla.broker.config.keys import BROKER_KEYS
 from ottla.broker.network.connection import Connection, Dispatch, Listener, Start
-from ottla.broker.network.idle import idle_waiter
 from ottla.broker.network.time_slices import SLICE_NS
 from ottla.broker.observability.event_log import EventLog
 
@@ -93,12 +92,11 @@ class Network:
         """Start the I/O thread and dispatch its events until cancelled. Errors from callbacks propagate."""
         self._plane.start(monotonic_ns())
         subscribe_to_clock(self._plane.set_ahead)
-        wait_while_idle = idle_waiter(self._plane.fileno())
         try:
             while True:
                 if self._backlog:
                     await trio.lowlevel.checkpoint()
-                elif not wait_while_idle():
+                else:
                     await trio.lowlevel.wait_readable(self._plane.fileno())
                 ends_ns = monotonic_ns() + REPEAT_NS
                 batch_wakeups(self._dispatch_events)
