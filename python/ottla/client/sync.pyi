@@ -1067,7 +1067,7 @@ class Queues:
                 names. `INVALID_CONFIG` if a value is out of the brokers' bounds, or the brokers have no queues.
         """
     def list_queues(self) -> list[str]:
-        """Return the sorted names of the queues whose topics and settings this client may describe.
+        """Return the sorted names of the queues whose topics this client may describe.
 
         Raises:
             ConnectionLost: No broker responded.
@@ -1103,8 +1103,9 @@ class Queues:
     def redrive(self, name: str, *, only: tuple[int, int] | None = None) -> Redriven:
         """Move a queue's dead letters back into it, with their keys, values and headers, for a new round of attempts.
 
-        It moves the letters that exist when it starts. They are written in transactions with the progress, so an
-        interrupted call can be repeated and moves each letter once. Other groups that read the topic see them too.
+        It moves the letters that exist when it starts, until the queue is full. They are written in transactions with
+        the progress, so an interrupted call can be repeated and moves each letter once. Other groups that read the
+        topic see them too.
 
         Args:
             name: The queue.
@@ -1114,7 +1115,7 @@ class Queues:
             How many letters were moved, and which could not be.
 
         Raises:
-            KafkaError: There is no such queue or letter, the queue is full, or another redrive has taken over.
+            KafkaError: There is no such queue or letter, `only` does not fit, or another redrive has taken over.
         """
     def delete(self, name: str) -> None:
         """Delete a queue with its waiting, delayed and dead jobs. Its group is deleted unless it has members.
