@@ -68,6 +68,8 @@ class SharePartitions(RuleBasedStateMachine):
         self.under_way: StateWrite | None = None
         self.is_coordinator_ahead = False
         """A write was persisted although the leader saw it fail."""
+        self.has_write_failed = False
+        """Whether this leader's last write has failed."""
 
     # The log
 
@@ -103,6 +105,9 @@ class SharePartitions(RuleBasedStateMachine):
     )
     def fetch(self, member: str, max_records: int, batch_size: int, is_limit_strict: bool, batches_read: int) -> None:
         offset = self.machine.next_fetch_offset()
+        if self.has_write_failed:
+            assert offset is None, "nothing is delivered whose acknowledgement could not be stored"
+            return
         if offset is None:
             assert self.unfinished() >= SETTINGS.partition_max_record_locks
             assert not any(run.is_free for run in self.machine.runs())
@@ -218,6 +223,7 @@ class SharePartitions(RuleBasedStateMachine):
         if outcome != "failed":
             self.coordinator.keep(write)
         is_kept = outcome == "kept"
+        self.has_write_failed = not is_kept
         self.is_coordinator_ahead |= outcome == "kept and failed"
         holders = {
             at: run.member_id
@@ -241,7 +247,7 @@ class SharePartitions(RuleBasedStateMachine):
     def crash(self) -> None:
         """Start a new leader from the persisted state."""
         self.under_way = None
-        self.is_coordinator_ahead = False
+        self.is_coordinator_ahead = self.has_write_failed = False
         self.machine = self.coordinator.load()
         self.machine.forget_before(self.log_start)
         self.held.clear()
