@@ -36,7 +36,8 @@ class Environment:
         self.directory = path
         """Where commands run."""
         inherited = {name: value for name, value in os.environ.items() if not name.startswith(("PYTHON", "PYTEST"))}
-        self.variables = inherited | {"PATH": f"{path / 'bin'}:{os.defpath}"}
+        # In the common folder, a nested pytest would spend minutes on deleting the files of earlier runs.
+        self.variables = inherited | {"PATH": f"{path / 'bin'}:{os.defpath}", "PYTEST_DEBUG_TEMPROOT": str(path)}
         self._uv("venv", "--no-project", "--python", variant.python.absolute(), path)
 
     def _uv(self, *words: object) -> None:
