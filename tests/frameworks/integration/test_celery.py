@@ -215,14 +215,14 @@ def test_the_documented_acls_suffice(tmp_path: Path) -> None:
             Shop(tmp_path / "web", f"ottla://web:p%40ss%2Fword@127.0.0.1:{port}", **options) as web,
         ):
             worker = shop.start("-c", "1")
-            web.app.send_task("note", ["delayed"], countdown=6)
+            web.app.send_task("note", ["delayed"], countdown=10)
+            with pytest.raises(AuthorizationError):
+                shop.app.control.purge()
             with pytest.raises(AuthorizationError, match="other"):
                 web.app.send_task("note", ["forbidden"], queue="other")
             shop.wait_for("delayed")
             assert "p@ss" not in str(stats := shop.app.control.inspect(timeout=30, limit=1).stats())
             assert stats
-            with pytest.raises(AuthorizationError):
-                shop.app.control.purge()
             shop.app.control.add_consumer("forbidden")
             wait_until(lambda: "does not consume the queue 'forbidden'" in shop.logs(), shop.logs)
             assert consumed(shop) == {"celery"}
