@@ -70,7 +70,7 @@ public final class Battery {
         } catch (Throwable error) {
             outcome = error.toString();
             for (StackTraceElement frame : error.getStackTrace())
-                if (frame.getFileName() != null && frame.getFileName().matches("(Battery|Survival|Transactions|ConsumerGroups).java"))
+                if (!frame.getClassName().contains(".")) // only the batteries are in the unnamed package
                     outcome += " at " + frame.getFileName() + ":" + frame.getLineNumber();
         }
         System.out.println(name + "\t" + outcome.replaceAll("\\s+", " "));

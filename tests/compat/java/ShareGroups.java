@@ -130,7 +130,11 @@ public final class ShareGroups {
         Battery.fill(topic, COUNT, 1);
         Object[] settings = {"share.acknowledgement.mode", "explicit", "share.acquire.mode", "record_limit", "max.poll.records", 1};
         try (ShareConsumer<String, String> holder = consumer(group, topic, settings)) {
-            ConsumerRecord<String, String> held = some(holder).get(0);
+            // One poll: after a poll that timed out, client 4.3.1 may fetch twice, and so hold a second record unseen.
+            // See findings/kafka-share-consumer-locks-a-spare-record.sh.
+            ConsumerRecords<String, String> first = holder.poll(Battery.PATIENCE);
+            Battery.expect(1, first.count());
+            ConsumerRecord<String, String> held = first.iterator().next();
             settings[5] = 50;
             try (ShareConsumer<String, String> worker = consumer(group, topic, settings)) {
                 List<String> seen = new ArrayList<>(List.of(held.value()));
