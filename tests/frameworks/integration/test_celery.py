@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 import ottla
-from ottla.client import Acl, AclOperation, AclPattern, AclResource, NewTopic
+from ottla.client import Acl, AclOperation, AclPattern, AclResource, NewTopic, ResourceType
 from ottla.client.sync import Admin
 from ottla.errors import AuthorizationError
 from ottla.testing.broker import EmbeddedBroker
@@ -175,7 +175,7 @@ def test_remote_control_adds_no_topic_for_a_call_or_a_worker(shop: Shop, admin: 
 
 
 @pytest.mark.soak
-def test_results_come_back_through_rpc(broker: EmbeddedBroker, tmp_path: Path) -> None:
+def test_results_come_back_through_rpc(broker: EmbeddedBroker, admin: Admin, tmp_path: Path) -> None:
     with Shop(tmp_path, f"ottla://{broker.bootstrap_servers}", result_backend="rpc://") as shop:
         shop.start("-c", "2")
         results = [shop.app.send_task("note", [name]) for name in "abc"]
@@ -183,6 +183,8 @@ def test_results_come_back_through_rpc(broker: EmbeddedBroker, tmp_path: Path) -
         assert [result.get(timeout=30) for result in results] == list("abc")
         with suppress(AttributeError):  # it has not started if polling found all results
             shop.app.backend.result_consumer.stop()
+    settings = {entry.name: entry.value for entry in admin.configs.describe(ResourceType.TOPIC, "kombu.default")}
+    assert settings["retention.ms"] == str(24 * 3_600_000)  # the default of Celery's `result_expires`
 
 
 @pytest.mark.soak
