@@ -236,11 +236,25 @@ def test_a_run_ends_if_all_its_handlers_hang_for_good(cluster: EmbeddedCluster) 
 
 def test_an_iterating_worker_that_hangs_leaves_and_rejoins(cluster: EmbeddedCluster) -> None:
     queue = queue_of(cluster, partitions=2, jobs=2)
-    with closing(worker(cluster, queue, max_poll_interval_ms=200)) as hanging:
+    with closing(worker(cluster, queue, max_poll_interval_ms=1500)) as hanging:
         held = int(next(iter(hanging)).value)
         wait_until(lambda: not cluster.admin.groups.describe(queue).members)
         assert remaining(cluster, queue, 4) == {number: 1 + (number == held) for number in range(4)}
         assert hanging.poll(20_000)
+
+
+def test_the_time_in_a_call_is_not_idle_time(cluster: EmbeddedCluster) -> None:
+    """The check for a hanging application runs after a call is woken, and before the call's thread does."""
+    queue = queue_of(cluster, partitions=1, jobs=0)
+    with ThreadPoolExecutor(1) as thread, closing(worker(cluster, queue)) as consumer:
+        reader = consumer._core._reader
+        thread.submit(consumer.poll, 600_000)
+        wait_until(lambda: reader._calls)
+        with reader._thread.lock:
+            reader._active_s -= 3600  # the previous check was long ago
+            reader.wake_all()
+            reader._on_upkeep(time.monotonic())
+            assert not reader._member.is_stalled
 
 
 def test_iterating_workers_share_one_batch(cluster: EmbeddedCluster) -> None:

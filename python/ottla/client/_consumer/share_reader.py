@@ -202,6 +202,7 @@ class ShareReader:
             call = next(iter(self._calls))
             self._withdraw(call)
             self._promised += call.limit
+            self._active_s = time.monotonic()  # the application has been waiting until now
             call.event.set()
 
     def wake_all(self) -> None:
@@ -541,16 +542,18 @@ class ShareReader:
         while True:
             sessions = [leader.session for leader in self._leaders.values()]
             await asyncio.sleep(min([UPKEEP_S, *(RENEW_AFTER * one.lock_duration_s for one in sessions)]))
-            now_s = time.monotonic()
-            if self._calls and not self.buffer.queue:
-                self._active_s = now_s
-            for leader in self._leaders.values():
-                self._keep_locks(leader.session, now_s)
-            if (idle_ms := (now_s - self._active_s) * 1000) > self._options.max_poll_interval_ms:
-                self.stall(f"the application has not polled for {idle_ms:.0f} ms (max_poll_interval_ms)")
-            if self._calls and not self._routes.is_complete:
-                self._refresh_soon(0.0)
-            self._send()
+            self._on_upkeep(time.monotonic())
+
+    def _on_upkeep(self, now_s: float) -> None:
+        if self._calls and not self.buffer.queue:
+            self._active_s = now_s
+        for leader in self._leaders.values():
+            self._keep_locks(leader.session, now_s)
+        if (idle_ms := (now_s - self._active_s) * 1000) > self._options.max_poll_interval_ms:
+            self.stall(f"the application has not polled for {idle_ms:.0f} ms (max_poll_interval_ms)")
+        if self._calls and not self._routes.is_complete:
+            self._refresh_soon(0.0)
+        self._send()
 
     def _keep_locks(self, session: ShareSession, now_s: float) -> None:
         may_renew = not session.renewals and not (session.is_renewing and session.in_acknowledge is not None)
