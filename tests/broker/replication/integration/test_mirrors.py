@@ -234,14 +234,16 @@ def test_followers_get_gaps_and_the_log_start() -> None:
     far = 2**32
     with ottla.embedded(brokers=2) as cluster, Wire(int(cluster.bootstrap_servers.rpartition(":")[2])) as wire:
         copy = Copy(wire).create(replicas=2, min_insync_replicas="2")
+        for broker in cluster.brokers.values():
+            with Wire(broker.port) as copy.wire:
+                copy.describe()  # waits for this broker's metadata
         leader, at = cluster.leader(copy.name), TopicPartition(copy.name, 0)
         with Wire(leader.port) as copy.wire:
-            copy.describe()
             copy.append(0, far + 50, batch_at(far, 4), batch_at(far + 10), start=far + 2)
             copy.append(far + 50, far + 51, batch_at(far + 50))
         cluster.admin.replicas.reassign({at: [3 - leader.ready.node_id]})
         wait_until(lambda: cluster.leader(copy.name) is not leader)
-        with Wire(cluster.leader(copy.name).port) as copy.wire:
+        with Wire(cluster.brokers[3 - leader.ready.node_id].port) as copy.wire:
             assert copy.promote().error_code is ErrorCode.NONE
             assert copy.wire.produce(copy.name, b"%d" % (far + 51)).log_start_offset == far + 2
             assert copy.offsets(far + 2) == [far + 2, far + 3, far + 10, far + 50, far + 51]
