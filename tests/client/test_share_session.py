@@ -61,6 +61,16 @@ def test_every_outcome_arrives_unless_its_own_lock_has_expired(
     assert {offset for _, offset in session.held} == set(range(8)) - outcomes.keys()
 
 
+def test_the_applications_renewals_do_not_starve_the_automatic_ones() -> None:
+    session, (manual, buffered, running, timed_out, accepted) = holding(5, [])
+    manual.renew_until_s, running.renew_until_s, timed_out.renew_until_s = 0.0, 300.0, 5.0
+    session.acknowledge(accepted, Acknowledgement.ACCEPT, 0.0)
+    for now_s, renewed in ((1.0, [manual]), (10.0, [manual, buffered, running]), (11.0, [manual])):
+        session.renewals.append(manual)
+        assert named(session.acknowledge_request(now_s)) == {one.offset: Acknowledgement.RENEW for one in renewed}
+        session.on_acknowledged({}, now_s)
+
+
 @given(st.sets(st.integers(0, 7)))
 def test_every_lock_is_renewed_unless_it_has_expired(expired: set[int]) -> None:
     session, records = holding(8, [])

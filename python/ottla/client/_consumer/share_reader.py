@@ -20,7 +20,15 @@ import anyio
 
 from ottla._protocol.versions import OTTLA_APIS, ApiKey
 from ottla.client._consumer.core.share_membership import ShareMembership
-from ottla.client._consumer.core.share_session import MOVED, Acknowledgement, Acquired, Place, ShareRoutes, ShareSession
+from ottla.client._consumer.core.share_session import (
+    MOVED,
+    RENEW_AFTER,
+    Acknowledgement,
+    Acquired,
+    Place,
+    ShareRoutes,
+    ShareSession,
+)
 from ottla.client._consumer.core.share_turns import Turn, plan_fetches
 from ottla.client._consumer.share_buffer import ShareBuffer
 from ottla.client._consumer.share_member import ShareMember
@@ -44,8 +52,6 @@ OVERDUE_S: Final = 2.0
 SHORT_POLL_S: Final = 0.1
 """A call with a shorter timeout leaves a fetch in flight for this long. Other calls wait for their fetch to end."""
 UPKEEP_S: Final = 0.25
-RENEW_AFTER: Final = 0.1
-"""A lock is renewed after this fraction of its duration."""
 _SESSION_ERRORS: Final = frozenset(
     {ErrorCode.SHARE_SESSION_NOT_FOUND, ErrorCode.INVALID_SHARE_SESSION_EPOCH, ErrorCode.SHARE_SESSION_LIMIT_REACHED}
 )
@@ -556,19 +562,15 @@ class ShareReader:
         self._send()
 
     def _keep_locks(self, session: ShareSession, now_s: float) -> None:
-        may_renew = not session.renewals and not (session.is_renewing and session.in_acknowledge is not None)
-        due_s = now_s + (1 - RENEW_AFTER) * session.lock_duration_s
         for one in list(session.held.values()):
             if one.outcome is not None or not one.renew_until_s:
                 continue
             if now_s >= one.renew_until_s:
                 self.expire(one)
-                continue
-            if one.renew_until_s != math.inf:
+            elif one.renew_until_s != math.inf:
                 self._active_s = now_s  # a job may take until its timeout
-            is_renewable = one.renewal_error is ErrorCode.NONE or one.renewal_error.retriable
-            if may_renew and is_renewable and one.lock_ends_s < due_s:
-                session.renewals.append(one)
+        if not session.renewals and not (session.is_renewing and session.in_acknowledge is not None):
+            session.renewals += session.due_renewals(now_s)
 
 
 def _ends_locks(error: KafkaError) -> bool:

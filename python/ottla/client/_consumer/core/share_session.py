@@ -28,6 +28,8 @@ EPOCH_MAX: Final = 2**31 - 1
 BATCH_OPTIMIZED: Final = 0
 RECORD_LIMIT: Final = 1
 """The acquire mode in which a leader does not exceed `max_records` to complete a batch (KIP-1206)."""
+RENEW_AFTER: Final = 0.1
+"""A lock is renewed after this fraction of its duration."""
 Place = tuple[uuid.UUID, int]
 """A topic's id and a partition."""
 MOVED: Final = frozenset(
@@ -169,6 +171,18 @@ class ShareSession:
             self.pending_since_s = now_s
         self.pending.append(one)
 
+    def due_renewals(self, now_s: float) -> list[Acquired]:
+        """Return the records whose locks are renewed automatically, and are old enough for that."""
+        due_s = now_s + (1 - RENEW_AFTER) * self.lock_duration_s
+        return [
+            one
+            for one in self.held.values()
+            if one.outcome is None
+            and one.lock_ends_s < due_s
+            and now_s < one.renew_until_s
+            and (one.renewal_error is ErrorCode.NONE or one.renewal_error.retriable)
+        ]
+
     # Requests
 
     def fetch_request(
@@ -217,7 +231,9 @@ class ShareSession:
         """
         self.is_renewing = bool(self.renewals)
         if self.is_renewing:
-            sent, self.renewals = self._select([one for one in set(self.renewals) if one.outcome is None], now_s)
+            # The due renewals join in, or an application that renews one record often would starve the others.
+            wanted = {*self.renewals, *self.due_renewals(now_s)}
+            sent, self.renewals = self._select([one for one in wanted if one.outcome is None], now_s)
         else:
             sent, self.pending = self._select(self.pending, now_s)
         self.in_acknowledge, epoch = sent, self._next_epoch()
