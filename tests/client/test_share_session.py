@@ -71,6 +71,21 @@ def test_the_applications_renewals_do_not_starve_the_automatic_ones() -> None:
         session.on_acknowledged({}, now_s)
 
 
+@given(st.lists(st.sampled_from([5.0, 10.5, 30.0]), min_size=1, max_size=8))
+def test_rejected_renewals_end_and_make_way_for_acknowledgements(lock_ends_s: list[float]) -> None:
+    """Locks may have ended before the request, while it is in flight, or not at all by the member's clock."""
+    session, (*records, finished) = holding(len(lock_ends_s) + 1, [])
+    for one, end_s in zip(records, lock_ends_s, strict=True):
+        one.lock_ends_s = end_s
+    session.renewals += records
+    session.acknowledge(finished, Acknowledgement.ACCEPT, 10.0)
+    for count in range(len(records) + 2):
+        if session.renewals:
+            session.acknowledge_request(10.0 + count)
+            session.on_acknowledged({PLACE: ErrorCode.INVALID_RECORD_STATE}, 11.0 + count)
+    assert named(session.acknowledge_request(25.0)) == {finished.offset: Acknowledgement.ACCEPT}
+
+
 @given(st.sets(st.integers(0, 7)))
 def test_every_lock_is_renewed_unless_it_has_expired(expired: set[int]) -> None:
     session, records = holding(8, [])

@@ -85,6 +85,20 @@ def test_jobs_that_are_not_decompressed_yet_keep_their_locks(cluster: EmbeddedCl
         assert deliveries(consumer, 3) == {1: 1, 2: 1, 3: 1}
 
 
+def test_renewing_several_expired_locks_fails_at_once(
+    cluster: EmbeddedCluster, caplog: pytest.LogCaptureFixture
+) -> None:
+    queue = queue_of(cluster, partitions=1, jobs=2, record_lock_duration_ms="1000")
+    with closing(worker(cluster, queue)) as slow:
+        assert len(slow.poll(20_000, max_records=2)) == 2
+        time.sleep(LOCK_S)
+        with closing(worker(cluster, queue)) as other:
+            assert other.delivery_count(next_job(other)) >= 2
+        with pytest.raises(KafkaError, match="INVALID_RECORD_STATE"):
+            slow.renew()
+    assert all(f"{queue}-0 at offset {offset} was not renewed" in caplog.text for offset in (0, 1))
+
+
 def test_the_buffered_jobs_of_a_worker_that_hangs_go_to_another(cluster: EmbeddedCluster) -> None:
     queue = queue_of(cluster, partitions=1, jobs=3)
     with closing(worker(cluster, queue, max_poll_interval_ms=500, **BATCHES)) as hanging:

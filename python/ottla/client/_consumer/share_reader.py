@@ -505,8 +505,9 @@ class ShareReader:
         for place, code in errors.items():
             if code.retriable or code in MOVED:
                 leader.acknowledge_after_s = now_s + RETRY_BACKOFF_MS / 1000
-            if session.is_renewing and (code in MOVED or (len(sent.get(place, ())) == 1 and not code.retriable)):
-                for one in sent.get(place, ()):
+            if session.is_renewing and (code in MOVED or not code.retriable):
+                retried = set(session.renewals)
+                for one in (one for one in sent.get(place, ()) if one not in retried):
                     log.warning("the lock of %s was not renewed: %s; the record may be delivered again", one, code.name)
 
     def _on_failed(self, records: list[Acquired], code: ErrorCode) -> None:

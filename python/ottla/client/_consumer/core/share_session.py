@@ -295,7 +295,7 @@ class ShareSession:
                     self.forget(one)
                 elif not code.retriable:  # the lock may still hold: a group can disable renewal
                     one.is_suspect = True
-                    if len(records) > 1:
+                    if len(records) > 1 and now_s < one.lock_ends_s:  # expired ones would be sent together again
                         self.renewals.append(one)
 
     def _on_outcomes(self, sent: Sent, errors: Mapping[Place, ErrorCode], now_s: float) -> None:
