@@ -70,8 +70,13 @@ def _run(functions: list[Callable[[], object]], *, reserve_s: float = 0) -> None
     try:
         futures = [submit(function) for function in functions]
         if wait(futures, min(timeout_s, NOTICE_AFTER_S)).not_done and timeout_s > NOTICE_AFTER_S:
+            finished: list[object] = []
+            for future in futures:
+                future.add_done_callback(finished.append)
             _print(f"waiting up to {TIMEOUT_S:g} s for producers that were not closed. Press Ctrl-C to exit now.")
-            wait(futures, timeout_s - NOTICE_AFTER_S)
+            # Not `wait`: it misses a signal that arrives just before it blocks, and Ctrl-C can corrupt its locks.
+            while len(finished) < len(futures) and time.monotonic() < deadline_s - reserve_s:
+                time.sleep(0.02)
         _left_s = deadline_s - time.monotonic()
     except (KeyboardInterrupt, SystemExit):  # from a signal handler
         _left_s = 0
