@@ -46,13 +46,14 @@ class Environment:
         assert ran.returncode == 0, ran.stderr
 
     def install(self, extra: str | None = None, *packages: str) -> None:
-        """Install the wheel with one extra or none, and these packages. Remove everything else."""
+        """Install the wheel with an extra, several with commas or none, and these packages. Remove everything else."""
         if self._holds == (wanted := (extra, *packages)):
             return
         self._holds = None
         words: list[object] = ["--python", self._path, "--exact", "--resolution", self._variant.resolution]
         if self._variant.resolution != "highest":  # uv picks the lowest versions only for direct requirements
-            words += ["--upgrade", "--requirements", ROOT / "pyproject.toml", *(["--extra", extra] if extra else [])]
+            words += ["--upgrade", "--requirements", ROOT / "pyproject.toml"]
+            words += [f"--extra={name}" for name in (extra or "").split(",") if name]
         self._uv("pip", "install", *words, f"ottla[{extra or ''}] @ {self._wheel.as_uri()}", *packages)
         self._holds = wanted
 

@@ -11,12 +11,31 @@ from tests.kit.ports import free_port
 from tests.wheel.environment import ROOT, Environment
 
 README = (ROOT / "README.md").read_text()
-INSTALL, FIRST_RECORD, CONTRIBUTE = re.findall(r"```sh\n(.*?)```", README, re.DOTALL)
-ASYNCIO, PYTEST = re.findall(r"```python\n(.*?)```", README, re.DOTALL)
+MAKE, INSTALL, FIRST_RECORD = re.findall(r"```sh\n(.*?)```", README, re.DOTALL)
+*PROGRAMS, PYTEST, ASYNCIO = re.findall(r"```python\n(.*?)```", README, re.DOTALL)
+(SESSION,) = re.findall(r"```console\n(.*?)```", README, re.DOTALL)
+
+
+@pytest.mark.oldest_and_newest
+def test_the_event_the_job_and_the_query_print_what_is_shown(installed: Environment) -> None:
+    assert "pip install '.[dev,sql]'" in INSTALL
+    installed.install("dev,sql")
+    for program in PROGRAMS:
+        installed.write(program.split()[1], program)  # the first line is a comment with the file's name
+    installed.variables["PYTHONUNBUFFERED"] = "1"
+    *commands, (worker, receipts) = re.findall(r"^\$ (.*)\n((?:[^$].*\n)*)", SESSION, re.MULTILINE)
+    with installed.serving("ottla dev --port 0", ready="Ctrl-C") as lines:
+        (export,) = [line for line in lines if line.startswith("export ")]
+        for command, shown in commands:
+            assert installed.run(f"{export}\n{command}") == shown
+        run = worker.partition("#")[0]
+        until_done = "until [ $(grep -o receipt jobs | wc -l) = 2 ]; do kill -0 %1; sleep 0.2; done"
+        output = installed.run(f"{export}\ntouch jobs\n{run} > jobs &\n{until_done}\nkill %1\nwait %1\ncat jobs")
+    assert sorted(output.split()) == sorted(receipts.split())  # the jobs run concurrently
 
 
 def test_the_first_record_is_read_back(installed: Environment) -> None:
-    assert "pip install ." in INSTALL
+    assert "`pip install .` is enough" in README
     port = free_port()
     wait = "until grep -qs ^broker log; do kill -0 %1 || exit 1; sleep 0.2; done"
     script = re.sub("^ottla dev &.*", f"ottla dev --port {port} > log &\n{wait}", FIRST_RECORD)
