@@ -4,19 +4,21 @@
 #   make quick        lints and unit tests, in a minute
 #   make test         the Rust and Python tests, and SEEDS simulated clusters
 #   make test SLOW=1  also the longest tests and those that measure latency, as in CI
-#   make simulation   200 simulated clusters, and the planted bugs that they must find
+#   make simulation   200 simulated clusters, and planted bugs that they must find
 #   make check        formatters, types, lints, spelling and dependencies
 #   make docs         the documentation site and its examples; `make test-site` checks its search in a browser
 #   make coverage     line and branch coverage of the Python package; `make hooks` installs the pre-commit hooks
 #   make check-wheel  the installed wheel, on each of PYTHONS
 #   make test-wheel   the CLI, client, framework and Streams tests against that wheel, on the newest Python
 #   make compat       other projects' clients; `make connect` real databases and other servers
-#   make soak         the long runs, SOAK_SECONDS each, and all Python tests on each of PYTHONS
+#   make soak         the tests that CI has no time for, and CI's Python tests on each of PYTHONS; takes hours
 #   make test-portable  all Python tests with the fallbacks for macOS; `make test-upgrade` from PREVIOUS_RELEASE
 #   make test-deploy  the image, the compose files and the chart, as root
 #   make bench        loads on Ottla and on Apache Kafka; `make profile` draws flame graphs
 #   make fuzz         each fuzzer for FUZZ_SECONDS
 #
+# `.ci/run` has the targets and variables of CI, and .github/workflows/nightly.yml those of the nightly run.
+# SOAK_SEED repeats a nightly run. SOAK_SECONDS scales the tests that run for a fixed time.
 # TEST_WORKERS processes share the tests, which wait more than they compute; 0 is for a debugger.
 # PROFILE is Cargo's: `quick` builds fastest, and only `release` is fit for measurements.
 
@@ -30,11 +32,10 @@ PROFILE ?= quick
 SOAK_SECONDS ?= 300
 SEEDS ?= 10
 SIMULATION_SEEDS ?= 200
-SIMULATION_TESTS ?= seeds
 FUZZ_SECONDS ?= 300
 PYTEST_ARGS ?=
 TEST_WORKERS ?= 4
-COMPAT_WORKERS ?= 2
+COMPAT_WORKERS ?= 3
 BENCH_ARGS ?=
 PROFILE_ARGS ?=
 
@@ -53,10 +54,14 @@ unexport PYTHONDONTWRITEBYTECODE
 # maturin would install into these instead of .venv.
 unexport VIRTUAL_ENV CONDA_PREFIX
 export PIP_DISABLE_PIP_VERSION_CHECK := 1
+export SOAK_SECONDS
+FIRST_SEED := $(or $(SOAK_SEED),0)
+
+SOAK_PARTS := soak-rust soak-simulation soak-broker soak-python soak-compat soak-systems soak-shop soak-wheel
 
 .PHONY: run quick test announce-test test-rust test-simulation simulation test-python check wheel check-wheel test-wheel compat compat-tools \
   connect connect-light connect-tools connect-demo object-storage-demo bench profile soak test-portable test-upgrade test-deploy fuzz docs test-site \
-  coverage hooks fmt clean
+  coverage hooks fmt clean $(SOAK_PARTS)
 
 run: $(NATIVE)
 	@$(BIN)/ottla demo --logs-dir examples
@@ -80,17 +85,17 @@ announce-test:
 	@echo "make test takes up to $(if $(SLOW),15,10) minutes on two cores, after the build of \`make run\`. \`make quick\` takes one."
 
 test-rust:
-	+$(if $(SLOW),OTTLA_SIM_RUNS=20 $(CARGO_TEST),OTTLA_SIM_RUNS=10 $(CARGO_TEST) -- --skip recovery_crashes)
+	MAKEFLAGS= $(if $(SLOW),OTTLA_SIM_RUNS=20 $(CARGO_TEST),OTTLA_SIM_RUNS=10 $(CARGO_TEST) -- --skip recovery_crashes)
 
 test-simulation: $(NATIVE) $(TEST_DEPS)
-	nice -n 19 $(BIN)/python -m tests.simulation.cluster 0 --count $(SEEDS)
-	nice -n 19 $(BIN)/python -m tests.simulation.cluster 0 --count $$(( ($(SEEDS) + 4) / 5 )) --operators
-	nice -n 19 $(BIN)/python -m tests.simulation.cluster 0 --count $$(( ($(SEEDS) + 9) / 10 )) --queues
-	nice -n 19 $(BIN)/python -m tests.simulation.cluster 0 --count $$(( ($(SEEDS) + 9) / 10 )) --mirroring
+	nice -n 19 $(BIN)/python -m tests.simulation.cluster $(FIRST_SEED) --count $(SEEDS)
+	nice -n 19 $(BIN)/python -m tests.simulation.cluster $(FIRST_SEED) --count $$(( ($(SEEDS) + 4) / 5 )) --operators
+	nice -n 19 $(BIN)/python -m tests.simulation.cluster $(FIRST_SEED) --count $$(( ($(SEEDS) + 9) / 10 )) --queues
+	nice -n 19 $(BIN)/python -m tests.simulation.cluster $(FIRST_SEED) --count $$(( ($(SEEDS) + 9) / 10 )) --mirroring
 
 simulation: $(NATIVE) $(TEST_DEPS)
 	@$(MAKE) --no-print-directory test-simulation SEEDS=$(SIMULATION_SEEDS)
-	nice -n 19 $(BIN)/python -m pytest -m "$(SIMULATION_TESTS)" tests/simulation
+	nice -n 19 $(BIN)/python -m pytest -m "seeds and not soak" tests/simulation
 
 # PYTEST_ARGS may select tests of one kind only: pytest then exits with 5 (no tests) for the other.
 MAY_BE_NONE := $(if $(PYTEST_ARGS),|| [ $$? -eq 5 ])
@@ -103,7 +108,7 @@ HANGS := -o faulthandler_timeout=600 -o faulthandler_exit_on_timeout=true --max-
 test-python: $(NATIVE) $(TEST_DEPS)
 	$(BIN)/python -m pytest -m "$(ORDINARY) and not alone" $(OURS) --numprocesses $(TEST_WORKERS) \
 	  $(SLOWEST) $(HANGS) $(PYTEST_ARGS) $(MAY_BE_NONE)
-	$(if $(SLOW),$(BIN)/python -m pytest -m alone $(OURS) $(SLOWEST) $(HANGS) $(PYTEST_ARGS) $(MAY_BE_NONE))
+	$(if $(SLOW),$(BIN)/python -m pytest -m "alone and not soak" $(OURS) $(SLOWEST) $(HANGS) $(PYTEST_ARGS) $(MAY_BE_NONE))
 
 # The one wheel is built from the source distribution, so both are checked. It shares compiled dependencies with .venv.
 DIST := target/dist
@@ -128,16 +133,16 @@ check-wheel: wheel $(TEST_DEPS) $(PYTHONS:%=.tools/python-%/bin/python)
 	$(BIN)/python -m pytest --numprocesses 2 $(SLOWEST) $(PYTEST_ARGS) tests/wheel \
 	  --wheel $(WHEEL) $(PYTHONS:%=--python .tools/python-%/bin/python)
 
-# `make test-wheel-3.12 WHEEL_TESTS=tests/broker` chooses another Python and other tests.
+# `make test-wheel-3.12 WHEEL_TESTS=tests/broker` chooses another Python and other tests. SLOW=1 works here too.
 WHEEL_TESTS ?= tests/cli tests/client tests/frameworks tests/streams
 test-wheel: test-wheel-$(lastword $(PYTHONS))
 
 test-wheel-%: wheel .tools/python-%/bin/python
 	@$(BIN)/uv venv --quiet --clear --python .tools/python-$*/bin/python .tools/test-$*
 	$(STEP) "Installing the wheel on Python $*" $(INSTALL) .tools/test-$* --group test $(WHEEL)
-	.tools/test-$*/bin/python -m pytest -m "not soak and not check and not alone" --numprocesses $(TEST_WORKERS) \
+	.tools/test-$*/bin/python -m pytest -m "$(ORDINARY) and not alone" --numprocesses $(TEST_WORKERS) \
 	  $(SLOWEST) $(HANGS) $(PYTEST_ARGS) $(WHEEL_TESTS)
-	.tools/test-$*/bin/python -m pytest -m alone $(PYTEST_ARGS) $(WHEEL_TESTS) || [ $$? -eq 5 ]
+	$(if $(SLOW),.tools/test-$*/bin/python -m pytest -m "alone and not soak" $(PYTEST_ARGS) $(WHEEL_TESTS) || [ $$? -eq 5 ])
 
 # conda-forge's build installs in seconds. Without micromamba, cargo compiles it, which takes some minutes once.
 DENY_VERSION := 0.19.0
@@ -170,8 +175,7 @@ docs: $(NATIVE) $(TEST_DEPS) .venv/.group-docs
 	$(BIN)/python -m scripts.docs
 	$(BIN)/python -m pytest --numprocesses 2 $(PYTEST_ARGS) $(DOCS_TESTS)
 
-# Needs `chromium` on the PATH.
-test-site: $(NATIVE) $(TEST_DEPS) $(COMPAT_DEPS) .venv/.group-docs
+test-site: $(NATIVE) compat-tools .venv/.group-docs
 	$(BIN)/python -m scripts.docs
 	$(BIN)/python -m pytest $(PYTEST_ARGS) tests/docs/test_site.py
 
@@ -180,7 +184,7 @@ compat-tools: $(TEST_DEPS) $(COMPAT_DEPS)
 	tests/compat/install.sh
 
 compat: $(NATIVE) compat-tools
-	$(BIN)/python -m pytest -m "compat and not soak" -p no:unraisableexception --numprocesses $(COMPAT_WORKERS) \
+	$(BIN)/python -m pytest -m "not soak" -p no:unraisableexception --numprocesses $(COMPAT_WORKERS) \
 	  $(SLOWEST) $(PYTEST_ARGS) tests/compat
 	$(BIN)/python -m tests.compat.report
 
@@ -189,11 +193,11 @@ connect-tools:
 	tests/systems/install.sh mariadb opensearch postgresql redis nginx logrotate
 
 connect-light: $(NATIVE) $(TEST_DEPS) connect-tools
-	$(BIN)/python -m pytest -m light --numprocesses 2 --dist loadfile $(SLOWEST) $(PYTEST_ARGS) tests/systems
+	$(BIN)/python -m pytest -m "light and not soak" --numprocesses 2 --dist loadfile $(SLOWEST) $(PYTEST_ARGS) tests/systems
 
 # Connectors against the real servers. Each test file installs, starts and stops its own system.
-connect: $(NATIVE) $(TEST_DEPS)
-	$(BIN)/python -m pytest -m systems $(SLOWEST) $(PYTEST_ARGS) tests/systems
+connect: $(NATIVE) compat-tools
+	$(BIN)/python -m pytest -m "not soak" $(SLOWEST) $(PYTEST_ARGS) tests/systems
 
 connect-demo: $(NATIVE) $(TEST_DEPS)
 	$(BIN)/python -m tests.systems.demo
@@ -212,14 +216,34 @@ profile: compat-tools .venv/.group-bench
 	test -x .tools/cargo/bin/inferno-flamegraph || cargo install --quiet --locked --root .tools/cargo inferno
 	PATH="$(CURDIR)/.tools/cargo/bin:$$PATH" $(BIN)/python -m bench.profile --jars .tools/java/lib $(PROFILE_ARGS)
 
-soak: $(NATIVE) compat-tools
-	@seed=$${SOAK_SEED:-$$($(BIN)/python -c 'import secrets; print(secrets.randbelow(1 << 30))')} && \
+# The nightly run has one job for each part. Some tests need root.
+soak:
+	@$(MAKE) --no-print-directory --keep-going $(SOAK_PARTS) test-portable
+
+SOAK := -m pytest -m soak -p no:unraisableexception $(SLOWEST) $(PYTEST_ARGS)
+
+soak-rust:
+	@seed=$${SOAK_SEED:-$$($(PYTHON) -c 'import secrets; print(secrets.randbelow(1 << 30))')} && \
 	  echo "SOAK_SEED=$$seed replication_sim quorum_sim" && \
 	  OTTLA_SIM_FIRST_SEED=$$seed OTTLA_SIM_RUNS=$(SOAK_SECONDS) $(CARGO_TEST) --test replication_sim --test quorum_sim
-	$(CARGO_TEST) --test storage -- --ignored real_cache
-	SOAK_SECONDS=$(SOAK_SECONDS) $(BIN)/python -m pytest -m soak -p no:unraisableexception --ignore tests/wheel $(PYTEST_ARGS)
-	$(MAKE) --no-print-directory WHEEL_TESTS="$(OURS)" check-wheel $(PYTHONS:%=test-wheel-%)
-	$(MAKE) --no-print-directory test-portable
+	$(CARGO_TEST) --tests -- --ignored
+
+soak-simulation soak-broker soak-compat: soak-%: $(NATIVE) compat-tools
+	$(BIN)/python $(SOAK) tests/$* $(MAY_BE_NONE)
+
+soak-python: $(NATIVE) compat-tools
+	$(BIN)/python $(SOAK) $(OURS) --ignore tests/broker --ignore tests/simulation $(MAY_BE_NONE)
+
+soak-systems: $(NATIVE) compat-tools
+	$(BIN)/python $(SOAK) tests/systems --ignore tests/systems/test_shop.py $(MAY_BE_NONE)
+
+soak-shop: $(NATIVE) compat-tools
+	$(BIN)/python $(SOAK) tests/systems/test_shop.py $(MAY_BE_NONE)
+
+# Django needs Python 3.12, so `soak-python` may have skipped its tests.
+soak-wheel:
+	$(MAKE) --no-print-directory SLOW=1 WHEEL_TESTS="$(OURS)" check-wheel $(PYTHONS:%=test-wheel-%)
+	.tools/test-$(lastword $(PYTHONS))/bin/python $(SOAK) tests/frameworks/integration/test_django.py $(MAY_BE_NONE)
 
 test-portable:
 	PLAIN_SYSTEM_CALLS=1 $(MAKE) --no-print-directory SLOW=1 test-python
@@ -231,6 +255,7 @@ test-deploy: $(NATIVE) $(TEST_DEPS)
 	$(BIN)/python -m pytest $(PYTEST_ARGS) tests/systems/test_deployment.py
 
 # libFuzzer with the coverage that the stable compiler can give. Findings stay in rust/fuzz/artifacts.
+# With the seed 0, libFuzzer draws one and prints it.
 FUZZ_FLAGS := --cfg fuzzing -Cpasses=sancov-module -Cllvm-args=-sanitizer-coverage-level=4 \
   -Cllvm-args=-sanitizer-coverage-inline-8bit-counters -Cllvm-args=-sanitizer-coverage-pc-table \
   -Cllvm-args=-sanitizer-coverage-trace-compares -Ccodegen-units=1
@@ -240,13 +265,13 @@ FUZZ_NAMES := $(notdir $(basename $(wildcard rust/fuzz/fuzz_targets/*.rs)))
 fuzz: $(NATIVE) $(TEST_DEPS) .venv/.group-fuzz
 	mkdir -p rust/fuzz/artifacts/login
 	$(BIN)/python -m tests.kit.login_fuzzing rust/fuzz/corpus/login -artifact_prefix=rust/fuzz/artifacts/login/ \
-	  -max_total_time=$(FUZZ_SECONDS)
+	  -max_total_time=$(FUZZ_SECONDS) -seed=$(FIRST_SEED)
 	$(BIN)/python rust/fuzz/seeds.py
 	cd rust/fuzz && RUSTFLAGS="$(FUZZ_FLAGS)" cargo build --release --target $(FUZZ_TARGET)
 	cd rust/fuzz && for name in $(FUZZ_NAMES); do \
 	  mkdir -p corpus/$$name artifacts/$$name && \
 	  target/$(FUZZ_TARGET)/release/$$name corpus/$$name -artifact_prefix=artifacts/$$name/ \
-	    -max_total_time=$(FUZZ_SECONDS) -max_len=4096 -rss_limit_mb=1024 || exit 1; done
+	    -max_total_time=$(FUZZ_SECONDS) -seed=$(FIRST_SEED) -max_len=4096 -rss_limit_mb=1024 || exit 1; done
 
 # A reported figure, not a gate: tracing slows the servers down, so a test with a deadline may fail here.
 # With Python 3.14 it runs faster, because branches need no trace function there.

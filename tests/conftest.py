@@ -22,8 +22,9 @@ if TYPE_CHECKING:  # tests/wheel runs without Ottla in its own environment
     from tests.kit.wire import Wire
 
 # Disable Hypothesis's deadline and its too_slow health check, because both depend on the load of the host.
-settings.register_profile("beside others", deadline=None, suppress_health_check=[HealthCheck.too_slow])
-settings.load_profile("beside others")
+# On GitHub, it would try the same examples in every run.
+settings.register_profile("shared", deadline=None, derandomize=False, suppress_health_check=[HealthCheck.too_slow])
+settings.load_profile("shared")
 
 ORDER: Final = ("systems", "compat", "wheel", "integration", "simulation", "properties", "golden", "streams", "arch")
 """Kinds of tests, longest first. Unit tests come last and fill the gaps."""
@@ -35,8 +36,10 @@ APART: Final = "golden"
 """These tests are independent of each other, and each worker has a dedicated broker for them."""
 
 
-def pytest_configure() -> None:
-    """Reset the state that tests and their subprocesses would inherit from the parent process."""
+@pytest.hookimpl(tryfirst=True)
+def pytest_configure(config: pytest.Config) -> None:
+    """Seed Hypothesis, and reset the state that tests and their subprocesses would inherit from the parent process."""
+    config.option.hypothesis_seed = config.getoption("hypothesis_seed", None) or os.environ.get("SOAK_SEED")
     for name in ("OTTLA_BOOTSTRAP_SERVER", "OTTLA_CLIENT_CONFIG", "OTTLA_REGISTRY_URL", *TERMINAL_VARIABLES):
         os.environ.pop(name, None)
     # A script's `&` ignores SIGINT and SIGQUIT, and nohup ignores SIGHUP. A child process inherits ignored signals, but

@@ -1,7 +1,7 @@
 """The simulation of a whole cluster can be trusted: it repeats itself, and it notices known bugs.
 
-`make test` runs a few seeds, `make simulation` 200 and the search for the known bugs, and `make soak` more.
-CI leaves out the long searches, which are marked both `seeds` and `soak`.
+`make test` runs a few seeds, `make simulation` 200 and the short searches for known bugs, and `make soak` new seeds and
+the long searches.
 """
 
 from __future__ import annotations

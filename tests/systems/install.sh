@@ -7,7 +7,7 @@ cd "$(dirname "$0")/../.."
 here=tests/systems
 tools=$PWD/.tools/systems
 mkdir -p "$tools"
-PATH=$PATH:/usr/sbin
+PATH=$PWD/.tools/go/bin:$PATH:/usr/sbin
 
 package() { # COMMAND PACKAGE...
   command -v "$1" >/dev/null && return
@@ -74,8 +74,8 @@ for name in "$@"; do
     helm) conda helm kubernetes-helm ;;
     iproute2) package ip iproute2 ;;
     kubernetes) conda kubernetes kubernetes-server kubernetes-client etcd ;;
-    franz_login) (cd "$here/$name" && PATH=$tools/../go/bin:$PATH go build -o "$tools/$name" .) ;;
-    franz_consumer) (cd tests/compat/go && PATH=$tools/../go/bin:$PATH go build -o "$tools/$name" ../../systems/consumers/franz.go) ;;
+    franz_login) (cd "$here/$name" && go build -o "$tools/$name" .) ;;
+    franz_consumer) (cd tests/compat/go && go build -o "$tools/$name" ../../systems/consumers/franz.go) ;;
     kerberos)
       package krb5kdc krb5-kdc krb5-admin-server krb5-user libkrb5-dev libsasl2-modules-gssapi-mit
       make --no-print-directory .venv/.group-kerberos
