@@ -180,12 +180,12 @@ def _busy_follower(cluster: Cluster, seconds: float) -> dict[str, float]:
         encode_request_frame(ApiKey.DESCRIBE_CONFIGS, 4, DescribeConfigsRequest(resources=resources), correlation_id=1)
     )
     quiet, busy_ms = _latency(cluster, seconds / 2, "led-by-1"), []
-    with ThreadPoolExecutor(1) as threads, socket.create_connection(("127.0.0.1", cluster[2].port)) as asking:
+    with ThreadPoolExecutor(1) as threads, socket.create_connection(("127.0.0.1", cluster[2].port)) as requesting:
         disturbed = threads.submit(_latency, cluster, seconds / 2, "led-by-1")
         while not disturbed.done():
             began_s = time.monotonic()
-            asking.sendall(frame)
-            asking.recv(int.from_bytes(asking.recv(4, socket.MSG_WAITALL)), socket.MSG_WAITALL)
+            requesting.sendall(frame)
+            requesting.recv(int.from_bytes(requesting.recv(4, socket.MSG_WAITALL)), socket.MSG_WAITALL)
             busy_ms.append((time.monotonic() - began_s) * 1000)
             time.sleep(0.5)
     return {"busy ms": statistics.median(busy_ms), "added p99 ms": disturbed.result()["p99 ms"] - quiet["p99 ms"]}

@@ -43,7 +43,7 @@ COMMANDS = {
 LINE_BYTES = 100
 
 
-def ask(port: int, method: str, path: str, body: object = None) -> bool:
+def round_trip(port: int, method: str, path: str, body: object = None) -> bool:
     with suppress(OSError), closing(http.client.HTTPConnection("127.0.0.1", port, timeout=90)) as connection:
         connection.request(method, path, json.dumps(body) if body else None, {"Content-Type": "application/json"})
         return connection.getresponse().status < 300
@@ -85,13 +85,13 @@ def measure(command: list[str], directory: Path, source: Path, converter: str) -
         (file := directory / "worker.properties").write_text("".join(f"{k}={v}\n" for k, v in settings.items()))
         began_s, worker = time.monotonic(), psutil.Popen([*command, file], stdout=log, stderr=subprocess.STDOUT)
         try:
-            wait(lambda: ask(port, "GET", "/connectors"))
+            wait(lambda: round_trip(port, "GET", "/connectors"))
             found = {"ready, s": time.monotonic() - began_s, "ready, s of CPU": cpu_s(worker)}
             config = {"connector.class": "FileStreamSource", "file": str(source), "topic": "lines"}
-            wait(lambda: ask(port, "PUT", "/connectors/in/config", config))
+            wait(lambda: round_trip(port, "PUT", "/connectors/in/config", config))
             found |= rate("source", worker, lambda: admin.offsets.list_offsets({lines: LATEST})[lines].offset, records)
             config = {"connector.class": "FileStreamSink", "file": str(target), "topics": "lines"}
-            wait(lambda: ask(port, "PUT", "/connectors/out/config", config))
+            wait(lambda: round_trip(port, "PUT", "/connectors/out/config", config))
             found |= rate("sink", worker, lambda: target.stat().st_size // LINE_BYTES, records)
             memory = [process.memory_full_info() for process in (worker, *worker.children(recursive=True))]
             found["all processes, MiB RSS"] = sum(part.rss for part in memory) / 2**20

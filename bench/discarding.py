@@ -56,7 +56,7 @@ def produced_to(frame: memoryview) -> Iterator[tuple[uuid.UUID, list[int]]]:
         yield topic_id, indexes
 
 
-def answer(frame: memoryview) -> bytes:
+def respond(frame: memoryview) -> bytes:
     """Return a size-prefixed success response to a Produce request. May raise RuntimeError."""
     _, version, correlation_id, _ = _HEAD.unpack_from(frame)
     if version != VERSION:
@@ -100,27 +100,27 @@ class _Frames:
             position += count
 
 
-def _serve(client: socket.socket, behind_port: int) -> None:
-    behind = socket.create_connection(("127.0.0.1", behind_port))
-    with client, behind, contextlib.suppress(EOFError, OSError):
-        requests, answers = _Frames(client), _Frames(behind)
+def _serve(client: socket.socket, upstream_port: int) -> None:
+    upstream = socket.create_connection(("127.0.0.1", upstream_port))
+    with client, upstream, contextlib.suppress(EOFError, OSError):
+        requests, responses = _Frames(client), _Frames(upstream)
         while True:
             request = requests.next()
             if int.from_bytes(request[4:6]) == ApiKey.PRODUCE:
-                client.sendall(answer(request[4:]))
+                client.sendall(respond(request[4:]))
             else:
-                behind.sendall(request)
-                client.sendall(answers.next())
+                upstream.sendall(request)
+                client.sendall(responses.next())
 
 
 def main(port: int, directory: Path) -> None:
     """Serve until killed."""
     settings = {"advertised.listeners": f"PLAINTEXT://127.0.0.1:{port}"}
-    with BrokerProcess(directory / "data", settings=settings) as behind:
+    with BrokerProcess(directory / "data", settings=settings) as upstream:
         listener = socket.create_server(("127.0.0.1", port))
         while True:
             client, _ = listener.accept()
-            threading.Thread(target=_serve, args=(client, behind.port), daemon=True).start()
+            threading.Thread(target=_serve, args=(client, upstream.port), daemon=True).start()
 
 
 if __name__ == "__main__":

@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, ClassVar
 
-from bench.wire import ask, check, framed
+from bench.wire import check, framed, round_trip
 from ottla._protocol.messages.consumer_group_heartbeat import ConsumerGroupHeartbeatRequest
 from ottla._protocol.messages.heartbeat import HeartbeatRequest
 from ottla._protocol.messages.leave_group import LeaveGroupRequest, MemberIdentity
@@ -59,7 +59,7 @@ class ClassicMember(Member):
     def leave(port: int, members: Sequence[ClassicMember]) -> None:
         identities = tuple(MemberIdentity(member_id=member.member_id) for member in members)
         request = LeaveGroupRequest(group_id=members[0].group, members=identities)
-        left = ask(port, ApiKey.LEAVE_GROUP, LEAVE_GROUP, request)
+        left = round_trip(port, ApiKey.LEAVE_GROUP, LEAVE_GROUP, request)
         for member in (left, *left.members):
             check(member.error_code, "LeaveGroup")
 
@@ -81,7 +81,7 @@ class ConsumerMember(Member):
     def leave(port: int, members: Sequence[ConsumerMember]) -> None:
         api = ApiKey.CONSUMER_GROUP_HEARTBEAT
         for member in members:
-            left = ask(port, api, CONSUMER_GROUP_HEARTBEAT, member._quiet(LEAVE_EPOCH))
+            left = round_trip(port, api, CONSUMER_GROUP_HEARTBEAT, member._quiet(LEAVE_EPOCH))
             check(left.error_code, "ConsumerGroupHeartbeat")
 
 

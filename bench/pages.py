@@ -97,7 +97,7 @@ def scale_tables(found: Scale) -> str:
 
 
 def quiet_table(found: Quiet) -> str:
-    rows = [[load, alone, beside, f"{beside / alone:.2f}"] for load, (alone, beside) in found.costs.items()]
+    rows = [[load, alone, other, f"{other / alone:.2f}"] for load, (alone, other) in found.costs.items()]
     return f"{_table(['CPU µs', 'without them', 'with them', 'ratio'], rows)}\nMeasured {found.circumstances}.\n"
 
 

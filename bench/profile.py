@@ -56,9 +56,9 @@ class Recorder(ABC):
     ) -> None:
         if self._process is not None:
             self._process.send_signal(signal.SIGINT)
-            _, complaint = self._process.communicate(timeout=120)
+            _, error_text = self._process.communicate(timeout=120)
             if not self.recording.exists():
-                raise RuntimeError(f"{self._command[0]}: {complaint.decode(errors='replace')[-1000:]}")
+                raise RuntimeError(f"{self._command[0]}: {error_text.decode(errors='replace')[-1000:]}")
 
     def draw(self, title: str, path: Path) -> None:
         """Write the flame graph. May raise CalledProcessError."""

@@ -304,11 +304,14 @@ def queue(stack: ExitStack, directory: Path, label: str) -> Side:
 def fill(side: Side, *, single: int, bulk: int) -> Side:
     """Write `single` jobs in one batch each, as `send_and_wait` does, and then `bulk` jobs in full batches."""
     frame = wire.produce_frame(side.target.name, 0, VALUE)
-    with socket.create_connection(("127.0.0.1", side.target.port)) as connection, connection.makefile("rb") as answers:
+    with (
+        socket.create_connection(("127.0.0.1", side.target.port)) as connection,
+        connection.makefile("rb") as responses,
+    ):
         for first in range(0, single, 100):
             connection.sendall(frame * (count := min(100, single - first)))
             for _ in range(count):
-                answers.read(int.from_bytes(answers.read(4)))
+                responses.read(int.from_bytes(responses.read(4)))
     with sync.Producer(side.target.config) as producer:
         producer.send_many((VALUE for _ in range(bulk)), topic=side.target.name)
     return replace(side, is_paced=True, figures={})

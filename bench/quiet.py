@@ -48,13 +48,13 @@ class Connection:
         self._socket = socket.create_connection(("127.0.0.1", server.port))
         self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
 
-    def ask(self, frame: bytes) -> bytes:
+    def round_trip(self, frame: bytes) -> bytes:
         self._socket.sendall(frame)
         (size,) = struct.unpack(">i", self._socket.recv(4, socket.MSG_WAITALL))
         return self._socket.recv(size, socket.MSG_WAITALL)
 
     def call(self, api: ApiKey, version: int, message: Any) -> Any:
-        return decode_response_frame(api, version, self.ask(framed(api, version, message))).message
+        return decode_response_frame(api, version, self.round_trip(framed(api, version, message))).message
 
     def close(self) -> None:
         self._socket.close()
@@ -79,7 +79,7 @@ def deliveries(
     frame = produce_frame(topic, 0, b"v" * 100)
 
     def deliver() -> None:
-        connection.ask(frame)
+        connection.round_trip(frame)
         while not consumer.poll(1_000):
             pass
         if commits:
@@ -105,16 +105,16 @@ def consumers(server: Server, connection: Connection) -> Iterator[tuple[str, lis
             while member.poll(1_000):  # the backlog; after it, a fetch loads all other partitions
                 pass
             shared.append(deliveries(server, connection, member, topic))
-    for load, (alone, beside) in (
+    for load, (alone, concurrent) in (
         ("a record for a consumer", plain),
         ("a record and its commit for a consumer", committing),
         ("a record for a share consumer", shared),
     ):
-        yield f"{load} with {PARTITIONS} quiet partitions: broker", [alone[0], beside[0]]
-        yield f"{load} with {PARTITIONS} quiet partitions: `ottla.client`", [alone[1], beside[1]]
+        yield f"{load} with {PARTITIONS} quiet partitions: broker", [alone[0], concurrent[0]]
+        yield f"{load} with {PARTITIONS} quiet partitions: `ottla.client`", [alone[1], concurrent[1]]
 
 
-def beside(server: Server, step: Callable[[], object], neighbours: Iterable[object]) -> tuple[list[float], float]:
+def compare(server: Server, step: Callable[[], object], neighbours: Iterable[object]) -> tuple[list[float], float]:
     """Return the broker's cost of a step before and after the neighbours are created, and the KiB of each."""
     alone_us, before_bytes = costs_us(server, step)[0], server.resident_bytes()
     count = sum(1 for _ in neighbours)
@@ -153,28 +153,31 @@ def measure(server: Server) -> pages.Quiet:
     with contextlib.ExitStack() as opened:
         connection = opened.enter_context(contextlib.closing(Connection(server)))
         producer_id, sequences, numbers = init_producer(connection, None), itertools.count(), range(NEIGHBOURS)
-        costs[f"an offset commit with {NEIGHBOURS} quiet groups"], sizes["a group with one offset"] = beside(
+        costs[f"an offset commit with {NEIGHBOURS} quiet groups"], sizes["a group with one offset"] = compare(
             server,
-            partial(connection.ask, commit_frame("busy", "alone")),
-            (connection.ask(commit_frame(f"quiet-{number}", "alone")) for number in numbers),
+            partial(connection.round_trip, commit_frame("busy", "alone")),
+            (connection.round_trip(commit_frame(f"quiet-{number}", "alone")) for number in numbers),
         )
-        costs[f"InitProducerId with {NEIGHBOURS} quiet transactional ids"], sizes["a transactional id"] = beside(
+        costs[f"InitProducerId with {NEIGHBOURS} quiet transactional ids"], sizes["a transactional id"] = compare(
             server,
             partial(init_producer, connection, "busy"),
             (init_producer(connection, f"quiet-{number}") for number in numbers),
         )
         costs[f"a record with {NEIGHBOURS} quiet producers in its partition"], sizes["a producer in a partition"] = (
-            beside(
+            compare(
                 server,
                 lambda: write_idempotently(connection, producer_id, next(sequences)),
                 (write_idempotently(connection, init_producer(connection, None)) for _ in numbers),
             )
         )
         hello = framed(ApiKey.API_VERSIONS, 0, ApiVersionsRequest())
-        costs[f"a record with {CONNECTIONS} quiet connections"], sizes["an idle connection, without TLS"] = beside(
+        costs[f"a record with {CONNECTIONS} quiet connections"], sizes["an idle connection, without TLS"] = compare(
             server,
-            partial(connection.ask, produce_frame("alone", 0, b"v")),
-            (opened.enter_context(contextlib.closing(Connection(server))).ask(hello) for _ in range(CONNECTIONS)),
+            partial(connection.round_trip, produce_frame("alone", 0, b"v")),
+            (
+                opened.enter_context(contextlib.closing(Connection(server))).round_trip(hello)
+                for _ in range(CONNECTIONS)
+            ),
         )
     with contextlib.closing(Connection(server)) as connection:
         costs = dict(consumers(server, connection)) | costs

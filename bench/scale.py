@@ -24,7 +24,7 @@ from confluent_kafka import Producer
 from bench import pages
 from bench.cluster import PATIENCE_S, Cluster, started
 from bench.servers import Ottla, Server
-from bench.wire import ask, check
+from bench.wire import check, round_trip
 from ottla._protocol.messages.create_topics import CreatableTopic, CreateTopicsRequest
 from ottla._protocol.messages.metadata import MetadataRequest, MetadataRequestTopic
 from ottla._protocol.versions import ApiKey
@@ -44,13 +44,15 @@ def cpu_s(cluster: Cluster) -> float:
 def create(node: Server, topic: str, partitions: int) -> None:
     wanted = CreatableTopic(name=topic, num_partitions=partitions, replication_factor=3)
     request = CreateTopicsRequest(topics=(wanted,), timeout_ms=int(PATIENCE_S * 1000))
-    check(ask(node.port, ApiKey.CREATE_TOPICS, 7, request).topics[0].error_code, f"creating {topic}")
+    check(round_trip(node.port, ApiKey.CREATE_TOPICS, 7, request).topics[0].error_code, f"creating {topic}")
 
 
 def leaders(node: Server, topic: str) -> set[int]:
     """Return the leaders of a topic's partitions; empty if the node does not know the topic yet."""
     request = MetadataRequest(topics=(MetadataRequestTopic(name=topic),), allow_auto_topic_creation=False)
-    return {partition.leader_id for partition in ask(node.port, ApiKey.METADATA, 9, request).topics[0].partitions}
+    return {
+        partition.leader_id for partition in round_trip(node.port, ApiKey.METADATA, 9, request).topics[0].partitions
+    }
 
 
 def events(cluster: Cluster, *names: str) -> int:

@@ -117,15 +117,19 @@ class Client:
         self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         if context is not None:
             self.socket = context.wrap_socket(self.socket, server_hostname="localhost")
-        self._answers = self.socket.makefile("rb")
-        self.ask(wire.framed(ApiKey.SASL_HANDSHAKE, 1, SaslHandshakeRequest(mechanism="PLAIN")))
-        self.ask(wire.framed(ApiKey.SASL_AUTHENTICATE, 1, SaslAuthenticateRequest(auth_bytes=f"\0{user}\0x".encode())))
-        answer = decode_response_frame(ApiKey.PRODUCE, wire.PRODUCE, self.ask(wire.produce_frame(TOPIC, 0, b"")))
-        wire.check(answer.message.responses[0].partition_responses[0].error_code, "Produce")
+        self._reader = self.socket.makefile("rb")
+        self.round_trip(wire.framed(ApiKey.SASL_HANDSHAKE, 1, SaslHandshakeRequest(mechanism="PLAIN")))
+        self.round_trip(
+            wire.framed(ApiKey.SASL_AUTHENTICATE, 1, SaslAuthenticateRequest(auth_bytes=f"\0{user}\0x".encode()))
+        )
+        response = decode_response_frame(
+            ApiKey.PRODUCE, wire.PRODUCE, self.round_trip(wire.produce_frame(TOPIC, 0, b""))
+        )
+        wire.check(response.message.responses[0].partition_responses[0].error_code, "Produce")
 
-    def ask(self, frame: bytes) -> bytes:
+    def round_trip(self, frame: bytes) -> bytes:
         self.socket.sendall(frame)
-        return self._answers.read(int.from_bytes(self._answers.read(4)))
+        return self._reader.read(int.from_bytes(self._reader.read(4)))
 
 
 def guarded(stack: contextlib.ExitStack, directory: Path, authority: Authority, protocol: str) -> tuple[Server, int]:
@@ -152,7 +156,7 @@ def guarded(stack: contextlib.ExitStack, directory: Path, authority: Authority, 
         )
         for name in (TOPIC, *map(str, range(999)))
     )
-    wire.ask(server.port, ApiKey.CREATE_ACLS, 1, CreateAclsRequest(creations=creations))
+    wire.round_trip(server.port, ApiKey.CREATE_ACLS, 1, CreateAclsRequest(creations=creations))
     return server, port
 
 
@@ -167,7 +171,7 @@ def acls(directory: Path, authority: Authority) -> None:
                 for user in sorted(clients, reverse=number % 2 == 0):
                     before_s = time.clock_gettime(cpu_clock)
                     for _ in range(count):
-                        clients[user].ask(frame)
+                        clients[user].round_trip(frame)
                     found[user].append((time.clock_gettime(cpu_clock) - before_s) / count * 1e6)
             more = median(a / b for a, b in zip(found["alice"], found["admin"], strict=True)) - 1
             print(
@@ -207,7 +211,7 @@ def floods(directory: Path, authority: Authority) -> None:
             other.start()
             while other.is_alive():
                 began_s = time.perf_counter()
-                client.ask(frame)
+                client.round_trip(frame)
                 waits_ms.append((time.perf_counter() - began_s) * 1000)
                 time.sleep(0.001)
             p99s[kind].append(wire.percentile(waits_ms, 0.99))

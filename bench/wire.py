@@ -63,7 +63,10 @@ def alter_group(port: int, group: str, key: str, value: str) -> None:
     config = AlterableConfig(name=key, config_operation=0, value=value)
     resource = AlterConfigsResource(resource_type=GROUP_RESOURCE, resource_name=group, configs=(config,))
     request = IncrementalAlterConfigsRequest(resources=(resource,))
-    check(ask(port, ApiKey.INCREMENTAL_ALTER_CONFIGS, 1, request).responses[0].error_code, "IncrementalAlterConfigs")
+    check(
+        round_trip(port, ApiKey.INCREMENTAL_ALTER_CONFIGS, 1, request).responses[0].error_code,
+        "IncrementalAlterConfigs",
+    )
 
 
 def commit_frame(group: str, topic: str) -> bytes:
@@ -95,7 +98,7 @@ class Client:
     async def connect(cls, port: int) -> Client:
         return cls(await trio.open_tcp_stream("127.0.0.1", port))
 
-    async def ask(self, frame: bytes) -> bytes:
+    async def round_trip(self, frame: bytes) -> bytes:
         """Send a size-prefixed frame, and return the response without its size."""
         await self._stream.send_all(frame)
         while len(self._buffer) < 4 or len(self._buffer) < 4 + int.from_bytes(self._buffer[:4]):
@@ -104,9 +107,9 @@ class Client:
                 raise RuntimeError("the broker closed the connection")
             self._buffer += chunk
         size = int.from_bytes(self._buffer[:4])
-        answer = bytes(self._buffer[4 : 4 + size])
+        response = bytes(self._buffer[4 : 4 + size])
         del self._buffer[: 4 + size]
-        return answer
+        return response
 
     def close(self) -> None:
         self._stream.socket.close()
@@ -122,13 +125,13 @@ async def repeat(
     while next_s < end_s:
         await trio.sleep(max(0.0, next_s - time.monotonic()))
         began_s = time.monotonic()
-        answer = await client.ask(frame)
+        response = await client.round_trip(frame)
         now_s = time.monotonic()
         latencies_ms.append((now_s - began_s) * 1e3)
         # Decoding each response would be half of the load. For a repeated frame, comparing sizes is enough.
-        size_bytes = size_bytes or len(answer)
-        if len(answer) != size_bytes:
-            raise RuntimeError(f"an answer of {len(answer)} bytes where {size_bytes} were expected")
+        size_bytes = size_bytes or len(response)
+        if len(response) != size_bytes:
+            raise RuntimeError(f"a response of {len(response)} bytes where {size_bytes} were expected")
         next_s = now_s if interval_s == 0 else next_s + interval_s
 
 
@@ -139,9 +142,9 @@ async def fetch_deliveries(client: Client, topic: str, latencies_ms: list[float]
         wanted = FetchPartition(partition=0, fetch_offset=offset, partition_max_bytes=1 << 20)
         topics = (FetchTopic(topic=topic, partitions=(wanted,)),)
         request = FetchRequest(max_wait_ms=500, min_bytes=1, max_bytes=1 << 20, topics=topics)
-        answer = await client.ask(framed(ApiKey.FETCH, FETCH, request))
+        response = await client.round_trip(framed(ApiKey.FETCH, FETCH, request))
         now_s = time.monotonic()
-        data = decode_response_frame(ApiKey.FETCH, FETCH, answer).message.responses[0].partitions[0]
+        data = decode_response_frame(ApiKey.FETCH, FETCH, response).message.responses[0].partitions[0]
         check(data.error_code, "Fetch")
         for batch in decode_batches(data.records or b""):
             for record in batch.records:
@@ -155,24 +158,24 @@ def check(code: ErrorCode, what: str) -> None:
         raise RuntimeError(f"{what}: {code.name}")
 
 
-def ask(port: int, api: ApiKey, version: int, message: Any) -> Any:
+def round_trip(port: int, api: ApiKey, version: int, message: Any) -> Any:
     """Send one request on a new connection, and return the response."""
-    return decode_response_frame(api, version, _ask_bytes(port, framed(api, version, message))).message
+    return decode_response_frame(api, version, _round_trip_bytes(port, framed(api, version, message))).message
 
 
-def _ask_bytes(port: int, frame: bytes) -> bytes:
+def _round_trip_bytes(port: int, frame: bytes) -> bytes:
     with socket.create_connection(("127.0.0.1", port), timeout=PATIENCE_S) as connection:
         connection.sendall(frame)
-        with connection.makefile("rb") as answers:
-            (size,) = struct.unpack(">i", answers.read(4))
-            return answers.read(size)
+        with connection.makefile("rb") as responses:
+            (size,) = struct.unpack(">i", responses.read(4))
+            return responses.read(size)
 
 
 def create_topic(port: int, topic: str, *, partitions: int) -> None:
     """Create a topic, and wait until each partition has acknowledged a record unless there are very many."""
     wanted = CreatableTopic(name=topic, num_partitions=partitions, replication_factor=1)
     request = CreateTopicsRequest(topics=(wanted,), timeout_ms=int(PATIENCE_S * 1000))
-    check(ask(port, ApiKey.CREATE_TOPICS, 5, request).topics[0].error_code, "CreateTopics")
+    check(round_trip(port, ApiKey.CREATE_TOPICS, 5, request).topics[0].error_code, "CreateTopics")
     if partitions <= 100:
         record_to_each(port, topic, partitions)
 
@@ -184,16 +187,16 @@ def record_to_each(port: int, topic: str, partitions: int) -> None:
     while missing:
         if time.monotonic() > deadline_s:
             raise RuntimeError(f"{len(missing)} partitions of {topic} take no records")
-        message = _ask_bytes(port, produce_frame_to(topic, sorted(missing), stamped_value()))
+        message = _round_trip_bytes(port, produce_frame_to(topic, sorted(missing), stamped_value()))
         response = decode_response_frame(ApiKey.PRODUCE, PRODUCE, message).message
-        answers = response.responses[0].partition_responses
-        missing -= {answer.index for answer in answers if answer.error_code is ErrorCode.NONE}
+        responses = response.responses[0].partition_responses
+        missing -= {reply.index for reply in responses if reply.error_code is ErrorCode.NONE}
 
 
 def first_acknowledged(port: int, topic: str) -> None:
     """Wait until a record is acknowledged. Create the topic if it is missing."""
     wanted = CreatableTopic(name=topic, num_partitions=1, replication_factor=1)
-    ask(port, ApiKey.CREATE_TOPICS, 5, CreateTopicsRequest(topics=(wanted,), timeout_ms=30_000))
+    round_trip(port, ApiKey.CREATE_TOPICS, 5, CreateTopicsRequest(topics=(wanted,), timeout_ms=30_000))
     record_to_each(port, topic, 1)
 
 
@@ -201,10 +204,10 @@ def find_coordinator(port: int, group: str) -> None:
     """Wait until a group has a responsive coordinator."""
     deadline_s = time.monotonic() + PATIENCE_S
     while time.monotonic() < deadline_s:
-        answer = ask(port, ApiKey.FIND_COORDINATOR, 2, FindCoordinatorRequest(key=group, key_type=0))
+        response = round_trip(port, ApiKey.FIND_COORDINATOR, 2, FindCoordinatorRequest(key=group, key_type=0))
         beat = HeartbeatRequest(group_id=group, generation_id=1, member_id="nobody")
-        if answer.error_code is ErrorCode.NONE:
-            code = ask(port, ApiKey.HEARTBEAT, HEARTBEAT, beat).error_code
+        if response.error_code is ErrorCode.NONE:
+            code = round_trip(port, ApiKey.HEARTBEAT, HEARTBEAT, beat).error_code
             if code is ErrorCode.UNKNOWN_MEMBER_ID:
                 return
         time.sleep(0.05)
@@ -222,14 +225,14 @@ def heartbeat_frame(port: int, group: str) -> bytes:
         protocol_type="consumer",
         protocols=(protocol,),
     )
-    joined = ask(port, ApiKey.JOIN_GROUP, JOIN, join)
+    joined = round_trip(port, ApiKey.JOIN_GROUP, JOIN, join)
     check(joined.error_code, "JoinGroup")
     member = {"group_id": group, "generation_id": joined.generation_id, "member_id": joined.member_id}
     assignment = SyncGroupRequestAssignment(member_id=joined.member_id, assignment=b"")
     check(
-        ask(port, ApiKey.SYNC_GROUP, SYNC, SyncGroupRequest(**member, assignments=(assignment,))).error_code,
+        round_trip(port, ApiKey.SYNC_GROUP, SYNC, SyncGroupRequest(**member, assignments=(assignment,))).error_code,
         "SyncGroup",
     )
     beat = HeartbeatRequest(**member)
-    check(ask(port, ApiKey.HEARTBEAT, HEARTBEAT, beat).error_code, "Heartbeat")
+    check(round_trip(port, ApiKey.HEARTBEAT, HEARTBEAT, beat).error_code, "Heartbeat")
     return framed(ApiKey.HEARTBEAT, HEARTBEAT, beat)

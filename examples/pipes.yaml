@@ -57,6 +57,6 @@ connectors:
     port: ${env:SMTP_PORT}
     from: shop@example.org
     to: on-call@example.org
-    subject: "{value.path} answered {value.status}"
+    subject: "{value.path} returned {value.status}"
     body: "{value.path}"
     digest.interval.ms: 3000

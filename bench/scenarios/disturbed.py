@@ -14,13 +14,13 @@ from bench.scenarios.model import GB, Goal, Scenario, no_worse
 from bench.servers import Server
 from bench.wire import (
     Client,
-    ask,
     create_topic,
     framed,
     heartbeat_frame,
     percentile,
     produce_frame,
     repeat,
+    round_trip,
 )
 from ottla._protocol.messages.create_topics import CreatableTopic, CreateTopicsRequest
 from ottla._protocol.messages.delete_topics import DeleteTopicsRequest
@@ -32,7 +32,7 @@ from ottla.broker.config import ResourceType
 PROBE_INTERVAL_S = 0.02
 
 
-def _probe_beside(server: Server, frame: bytes, load: Callable[[], object]) -> list[float]:
+def _probe_during(server: Server, frame: bytes, load: Callable[[], object]) -> list[float]:
     """Return the latencies in ms of a request sent 50 times per second until the load ends."""
     latencies: list[float] = []
 
@@ -47,46 +47,46 @@ def _probe_beside(server: Server, frame: bytes, load: Callable[[], object]) -> l
     return latencies
 
 
-def _heartbeat_beside_gzip(server: Server, tools: Tools) -> dict[str, float]:
+def _heartbeat_during_gzip(server: Server, tools: Tools) -> dict[str, float]:
     tools.create_topic(server.bootstrap, "beside-gzip", 6)
     load = functools.partial(
         tools.produce, server.bootstrap, "beside-gzip", records=150_000, record_bytes=1_000,
         properties=["acks=all", "batch.size=131072", "linger.ms=5", "compression.type=gzip"],
     )  # fmt: skip
-    latencies = _probe_beside(server, heartbeat_frame(server.port, "beside-gzip"), load)
+    latencies = _probe_during(server, heartbeat_frame(server.port, "beside-gzip"), load)
     return {"heartbeat p99 ms": percentile(latencies, 0.99)}
 
 
-def _produce_beside(server: Server, topic_count: int, question: Callable[[list[str]], bytes]) -> dict[str, float]:
+def _produce_during(server: Server, topic_count: int, question: Callable[[list[str]], bytes]) -> dict[str, float]:
     """A small producer runs while another client repeats one request about many topics."""
     probed, names = server.fresh("small"), [server.fresh(f"asked-{number}") for number in range(topic_count)]
     create_topic(server.port, probed, partitions=1)
     wanted = tuple(CreatableTopic(name=name, num_partitions=1, replication_factor=1) for name in names)
-    ask(server.port, ApiKey.CREATE_TOPICS, 5, CreateTopicsRequest(topics=wanted, timeout_ms=60_000))
-    answers_ms: list[float] = []
+    round_trip(server.port, ApiKey.CREATE_TOPICS, 5, CreateTopicsRequest(topics=wanted, timeout_ms=60_000))
+    response_times_ms: list[float] = []
 
-    async def keep_asking() -> None:
-        await repeat(await Client.connect(server.port), question(names), answers_ms, 0.0, 10.0, 0.0)
+    async def keep_requesting() -> None:
+        await repeat(await Client.connect(server.port), question(names), response_times_ms, 0.0, 10.0, 0.0)
 
-    latencies = _probe_beside(server, produce_frame(probed, 0, b"v" * 100), lambda: trio.run(keep_asking))
-    ask(server.port, ApiKey.DELETE_TOPICS, 5, DeleteTopicsRequest(topic_names=tuple(names), timeout_ms=60_000))
+    latencies = _probe_during(server, produce_frame(probed, 0, b"v" * 100), lambda: trio.run(keep_requesting))
+    round_trip(server.port, ApiKey.DELETE_TOPICS, 5, DeleteTopicsRequest(topic_names=tuple(names), timeout_ms=60_000))
     return {
         "produce p50 ms": percentile(latencies, 0.5),
         "produce p99 ms": percentile(latencies, 0.99),
-        "answer p50 ms": percentile(answers_ms, 0.5),
+        "answer p50 ms": percentile(response_times_ms, 0.5),
     }
 
 
-def _produce_beside_configs(server: Server, _: Tools) -> dict[str, float]:
+def _produce_during_configs(server: Server, _: Tools) -> dict[str, float]:
     def question(names: list[str]) -> bytes:
         resources = tuple(DescribeConfigsResource(resource_type=ResourceType.TOPIC, resource_name=n) for n in names)
         return framed(ApiKey.DESCRIBE_CONFIGS, 4, DescribeConfigsRequest(resources=resources))
 
-    return _produce_beside(server, 500, question)
+    return _produce_during(server, 500, question)
 
 
-def _produce_beside_metadata(server: Server, _: Tools) -> dict[str, float]:
-    return _produce_beside(server, 2000, lambda _: framed(ApiKey.METADATA, 12, MetadataRequest(topics=None)))
+def _produce_during_metadata(server: Server, _: Tools) -> dict[str, float]:
+    return _produce_during(server, 2000, lambda _: framed(ApiKey.METADATA, 12, MetadataRequest(topics=None)))
 
 
 def _drop_from_cache(directory: Path) -> None:
@@ -110,7 +110,7 @@ def _cold_replay(server: Server, tools: Tools) -> dict[str, float]:
     _drop_from_cache(server.directory / "data")
     rates: list[float] = []
     before = server.cpu_seconds()
-    latencies = _probe_beside(
+    latencies = _probe_during(
         server,
         produce_frame(probed, 0, b"v" * 100),
         lambda: rates.append(tools.consume(server.bootstrap, cold, records=records)),
@@ -127,11 +127,11 @@ _UNDISTURBED = Goal("produce p99 ms", absolute_max=10.0)
 SCENARIOS = (
     Scenario(
         "small producer beside configs",
-        _produce_beside_configs,
+        _produce_during_configs,
         (_UNDISTURBED, Goal("answer p50 ms", absolute_max=40.0)),
     ),
-    Scenario("small producer beside metadata", _produce_beside_metadata, (_UNDISTURBED,)),
-    Scenario("heartbeat beside a gzip producer", _heartbeat_beside_gzip, no_worse("heartbeat p99 ms")),
+    Scenario("small producer beside metadata", _produce_during_metadata, (_UNDISTURBED,)),
+    Scenario("heartbeat beside a gzip producer", _heartbeat_during_gzip, no_worse("heartbeat p99 ms")),
     Scenario(
         "cold replay",
         _cold_replay,

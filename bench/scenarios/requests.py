@@ -44,10 +44,10 @@ def _many_producers(server: Server, tools: Tools) -> dict[str, float]:
     del tools
     create_topic(server.port, "many-producers", partitions=PARTITIONS)
     frames = [produce_frame("many-producers", i % PARTITIONS, b"v" * 100) for i in range(PRODUCERS)]
-    return _answers(paced(server, frames, interval_s=0.5))
+    return _response_times(paced(server, frames, interval_s=0.5))
 
 
-def _answers(found: Paced) -> dict[str, float]:
+def _response_times(found: Paced) -> dict[str, float]:
     latencies = found.latencies_ms
     return {
         "mean ms": sum(latencies) / len(latencies),
@@ -64,7 +64,7 @@ def _commits(server: Server, tools: Tools, clients: int = 10) -> dict[str, float
     groups = [f"{topic}-{i}" for i in range(clients)]
     for group in groups:
         find_coordinator(server.port, group)
-    found = _answers(paced(server, [commit_frame(group, topic) for group in groups], interval_s=0.0))
+    found = _response_times(paced(server, [commit_frame(group, topic) for group in groups], interval_s=0.0))
     return {"commits/s": 1e3 / found["mean ms"] * len(groups), "CPU µs a commit": found["CPU µs a request"]}
 
 
@@ -72,7 +72,7 @@ def _heartbeats(server: Server, tools: Tools) -> dict[str, float]:
     """A hundred single-member groups, each with ten heartbeats per second."""
     del tools
     frames = [heartbeat_frame(server.port, f"beating-{i}") for i in range(100)]
-    found = _answers(paced(server, frames, interval_s=0.1))
+    found = _response_times(paced(server, frames, interval_s=0.1))
     return {"p99 ms": found["p99 ms"], "CPU µs a heartbeat": found["CPU µs a request"]}
 
 
@@ -95,7 +95,7 @@ def _waiting_consumers(server: Server, tools: Tools) -> dict[str, float]:
                     before = server.cpu_seconds()
                 elif number >= (WARM_SECONDS + SECONDS) * 20:
                     break
-                await producer.ask(produce_frame("waiting", 0, stamped_value()))
+                await producer.round_trip(produce_frame("waiting", 0, stamped_value()))
                 await trio.sleep(0.05)
             cpu = server.cpu_seconds() - before
             nursery.cancel_scope.cancel()

@@ -100,8 +100,8 @@ class Application:
             )
 
     def ends(self, topic: str) -> dict[TopicPartition, int]:
-        asked = {TopicPartition(f"{self.name}-{topic}", partition): LATEST for partition in range(2)}
-        return {partition: found.offset for partition, found in self.admin.offsets.list_offsets(asked).items()}
+        requested = {TopicPartition(f"{self.name}-{topic}", partition): LATEST for partition in range(2)}
+        return {partition: found.offset for partition, found in self.admin.offsets.list_offsets(requested).items()}
 
     def wait(self, topic: str, results: int) -> None:
         ends, until_s = self.ends(topic), time.monotonic() + ROUND_SECONDS_MAX

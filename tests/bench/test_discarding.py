@@ -7,7 +7,7 @@ import uuid
 
 import pytest
 
-from bench.discarding import VERSION, answer
+from bench.discarding import VERSION, respond
 from ottla._protocol.header import decode_response_frame, encode_request_frame
 from ottla._protocol.messages.produce import PartitionProduceData, ProduceRequest, TopicProduceData
 from ottla._protocol.versions import ApiKey
@@ -35,18 +35,18 @@ def request(version: int, *, transactional_id: str | None, client_id: str | None
 def test_every_partition_of_a_request_gets_a_response(
     transactional_id: str | None, client_id: str | None, size: int
 ) -> None:
-    frame = answer(request(VERSION, transactional_id=transactional_id, client_id=client_id, records=b"r" * size))
+    frame = respond(request(VERSION, transactional_id=transactional_id, client_id=client_id, records=b"r" * size))
     assert struct.unpack(">i", frame[:4]) == (len(frame) - 4,)
     response = decode_response_frame(ApiKey.PRODUCE, VERSION, frame[4:])
     assert response.correlation_id == 77
-    answered = [
+    responses = [
         (topic.topic_id, partition.index, partition.error_code)
         for topic in response.message.responses
         for partition in topic.partition_responses
     ]
-    assert answered == [(topic_id, index, ErrorCode.NONE) for topic_id in TOPICS for index in (0, 300)]
+    assert responses == [(topic_id, index, ErrorCode.NONE) for topic_id in TOPICS for index in (0, 300)]
 
 
 def test_other_versions_are_not_misread() -> None:
     with pytest.raises(RuntimeError, match="version 12"):
-        answer(request(12, transactional_id=None, client_id=None, records=b""))
+        respond(request(12, transactional_id=None, client_id=None, records=b""))

@@ -65,12 +65,12 @@ def test_writes_of_batched_requests_are_appended_and_post_processed_once() -> No
                 return Outcome().write([records.offset_commit("group", "topic", 0, OffsetCommitValue(5))], Reply(token))
 
             with request_batch:
-                answers = [runtime.write_nowait(0, commit) for _ in range(3)]
+                responses = [runtime.write_nowait(0, commit) for _ in range(3)]
                 assert log.records == []
             assert seen == [None, 0, 1], "each sees what was decided before it"
             assert log.batch_sizes == [3]
             assert notes == ["follow up"]
-            assert [await answer.wait() for answer in answers if isinstance(answer, PendingReply)] == [None] * 3
+            assert [await response.wait() for response in responses if isinstance(response, PendingReply)] == [None] * 3
             runtime.write_nowait(0, commit)
             assert log.batch_sizes == [3, 1], "what comes alone waits for nobody"
             nursery.cancel_scope.cancel()
@@ -100,11 +100,11 @@ def test_waiters_get_an_error_when_post_processing_breaks_the_shard(comes_alone:
             await nursery.start(coordinator.runtime.run)
             coordinator.start_all()
             is_broken = True
-            answers: list[Get] = []
+            responses: list[Get] = []
             with nullcontext() if comes_alone else request_batch:
-                finished(lambda: coordinator.runtime.write_nowait(0, commit), answers.append)
+                finished(lambda: coordinator.runtime.write_nowait(0, commit), responses.append)
             await trio.sleep(60)
-            (get,) = answers
+            (get,) = responses
             with pytest.raises(KafkaError) as raised:
                 get()
             assert raised.value.code is ErrorCode.NOT_COORDINATOR

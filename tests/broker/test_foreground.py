@@ -93,10 +93,12 @@ def test_failed_shutdown(monkeypatch: pytest.MonkeyPatch, capsys: pytest.Capture
 
 
 def test_a_disk_failure_in_several_tasks_is_reported_in_one_line() -> None:
-    refused = ExceptionGroup("peer", [QuorumNotLeaderError("the quorum is not running")])
-    broken = ExceptionGroup("node", [refused, OSError("writing failed"), OSError("writing failed"), OSError("no sync")])
+    rejected = ExceptionGroup("peer", [QuorumNotLeaderError("the quorum is not running")])
+    broken = ExceptionGroup(
+        "node", [rejected, OSError("writing failed"), OSError("writing failed"), OSError("no sync")]
+    )
     assert foreground.explain(broken) == "writing failed; no sync"
-    assert foreground.explain(refused) is None
+    assert foreground.explain(rejected) is None
     assert foreground.explain(ExceptionGroup("server", [broken, KeyError("a bug")])) is None
 
 

@@ -78,12 +78,14 @@ def test_a_name_takes_the_same_kind_of_value_everywhere() -> None:
         assert kinds[long] == {placeholder} or (kinds[long] and not placeholder), long
 
 
-def test_commands_that_destroy_ask_or_show_a_plan() -> None:
-    asking, planning = documented("Confirmations", r"^\| `ottla ([a-z -]+?)(?: --\w+)?` \|"), having("--execute")
-    assert asking == having("--yes")
+def test_commands_that_destroy_confirm_or_show_a_plan() -> None:
+    requesting, planning = documented("Confirmations", r"^\| `ottla ([a-z -]+?)(?: --\w+)?` \|"), having("--execute")
+    assert requesting == having("--yes")
     assert planning == documented("Previews", r"`ottla ([a-z -]+)`") - having("--dry-run")
-    assert not planning & (asking | having("--dry-run"))
-    assert {name for name in COMMANDS if re.search(r"\b(delete|reset|abort|purge|drop)\b", name)} <= asking | planning
+    assert not planning & (requesting | having("--dry-run"))
+    assert {
+        name for name in COMMANDS if re.search(r"\b(delete|reset|abort|purge|drop)\b", name)
+    } <= requesting | planning
 
 
 @pytest.mark.parametrize("name", COMMANDS)

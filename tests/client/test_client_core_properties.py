@@ -33,7 +33,7 @@ class Consuming(RuleBasedStateMachine):
         self.subscription.assign(PARTITIONS)
         self.next: dict[TopicPartition, int] = {}
         self.safe: dict[TopicPartition, int] = {}
-        self.under_way: list[tuple[TopicPartition, int]] = []
+        self.in_flight: list[tuple[TopicPartition, int]] = []
         self.routed: dict[TopicPartition, int] = {}
         self.stored: dict[TopicPartition, int] = {}
         """The offsets that the coordinator has."""
@@ -41,7 +41,7 @@ class Consuming(RuleBasedStateMachine):
         """The commits in flight, each with the offsets that the coordinator must have after it."""
         for at in PARTITIONS:
             self.seek(at, 0)
-        self.fetch(answers=True)
+        self.fetch(responses=True)
 
     def fetch_offsets(self) -> dict[TopicPartition, int]:
         return {at: state.fetch_offset for at, state in self.subscription.partitions.items() if state.is_fetchable}
@@ -59,11 +59,11 @@ class Consuming(RuleBasedStateMachine):
         self.subscription.seek(at, offset)
         self.next[at] = self.safe[at] = offset
 
-    @rule(answers=st.booleans())
-    def fetch(self, answers: bool) -> None:
-        self.under_way += self.fetch_offsets().items()
-        while answers and self.under_way:
-            at, offset = self.under_way.pop(0)
+    @rule(responses=st.booleans())
+    def fetch(self, responses: bool) -> None:
+        self.in_flight += self.fetch_offsets().items()
+        while responses and self.in_flight:
+            at, offset = self.in_flight.pop(0)
             data = build_batch([(None, b"v", 0, [])] * 4, base_offset=offset - offset % 4)
             self.subscription.on_fetched(
                 at, FetchedRecords(*at, data, offset, []), fetch_offset=offset, high_watermark=99
@@ -139,7 +139,7 @@ class Consuming(RuleBasedStateMachine):
         self.next[at] = self.safe[at]
 
     @invariant()
-    def positions_are_behind_what_was_handed_out(self) -> None:
+    def positions_follow_the_returned_records(self) -> None:
         assert {at: one.offset for at, one in self.subscription.positions().items()} == self.next
 
 
@@ -194,9 +194,9 @@ def test_responses_survive_any_chunking(sizes: list[int], piece: int) -> None:
         frame = encode_response_frame(ApiKey.SYNC_GROUP, 3, response, correlation_id=number)
         stream += struct.pack(">i", len(frame)) + frame
     while stream:
-        room = wire.free_space()
-        count = min(piece, len(room), len(stream))
-        room[:count], stream = stream[:count], stream[count:]
+        capacity = wire.free_space()
+        count = min(piece, len(capacity), len(stream))
+        capacity[:count], stream = stream[:count], stream[count:]
         found += [response for _, response in wire.on_received(count)]
     assert found == sent
 
@@ -210,9 +210,9 @@ def test_responses_survive_any_chunking(sizes: list[int], piece: int) -> None:
 )
 def test_arrow_columns_hold_what_was_written(rows: list[Any], cut: int) -> None:
     pa = pytest.importorskip("pyarrow")
-    before, behind = FetchedRecords("t", 3, build_batch(rows), 0, []).take_slice(len(rows)).split(offset=cut)
+    before, after = FetchedRecords("t", 3, build_batch(rows), 0, []).take_slice(len(rows)).split(offset=cut)
     assert len(before) == min(cut, len(rows))
-    batch = pa.record_batch(RecordSlice([before, *behind.records()]))
+    batch = pa.record_batch(RecordSlice([before, *after.records()]))
     batch.validate(full=True)
     assert batch["timestamp"].cast("int64").to_pylist() == [row[2] for row in rows]
     assert batch.drop_columns("timestamp").to_pylist() == [

@@ -20,7 +20,7 @@ TOPIC_ID = uuid.UUID(int=7)
 NAMES = {TOPIC_ID: "t"}
 
 
-def answer(member: ConsumerMembership, *partitions: int, epoch: int, now_ms: int = 0) -> ConsumerGroupHeartbeatRequest:
+def respond(member: ConsumerMembership, *partitions: int, epoch: int, now_ms: int = 0) -> ConsumerGroupHeartbeatRequest:
     """Respond to a heartbeat with an assignment."""
     request = member.heartbeat_request(now_ms=now_ms)
     topic = ConsumerGroupHeartbeatResponseTopicPartitions(topic_id=TOPIC_ID, partitions=partitions)
@@ -42,7 +42,7 @@ def member() -> ConsumerMembership:
 
 
 def test_a_member_joins_and_acknowledges_its_assignment_once(member: ConsumerMembership) -> None:
-    joining = answer(member, 0, 1, epoch=1)
+    joining = respond(member, 0, 1, epoch=1)
     assert (joining.member_epoch, joining.subscribed_topic_names, joining.topic_partitions) == (0, ("t",), ())
     assert not member.is_settled
     member.on_reconciled(NAMES)
@@ -58,9 +58,9 @@ def test_a_member_joins_and_acknowledges_its_assignment_once(member: ConsumerMem
 
 
 def test_a_member_keeps_revoked_partitions_until_it_has_reconciled(member: ConsumerMembership) -> None:
-    answer(member, 0, 1, epoch=1)
+    respond(member, 0, 1, epoch=1)
     member.on_reconciled(NAMES)
-    answer(member, 1, epoch=1)
+    respond(member, 1, epoch=1)
     assert member.assignment == [TopicPartition("t", 0), TopicPartition("t", 1)], "until the caller is ready"
     assert not member.is_settled
     member.on_reconciled(NAMES)
@@ -68,14 +68,14 @@ def test_a_member_keeps_revoked_partitions_until_it_has_reconciled(member: Consu
 
 
 def test_a_fenced_member_loses_its_assignment_and_rejoins(member: ConsumerMembership) -> None:
-    answer(member, 0, epoch=3)
+    respond(member, 0, epoch=3)
     member.on_reconciled(NAMES)
     request = member.heartbeat_request(now_ms=1)
     fenced = ConsumerGroupHeartbeatResponse(error_code=ErrorCode.FENCED_MEMBER_EPOCH)
     member.on_heartbeat(request, fenced, now_ms=1)
     assert (member.assignment, member.member_epoch, member.losses) == ([], 0, 1)
     member.on_heartbeat(request, fenced, now_ms=1)
-    assert member.losses == 1, "an answer to the member that was says nothing"
+    assert member.losses == 1, "a response to the member that was says nothing"
 
 
 def test_other_errors_are_left_to_the_caller(member: ConsumerMembership) -> None:

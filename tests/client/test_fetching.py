@@ -75,19 +75,19 @@ class Brokers:
     request_timeout_ms = 1_000
     tasks: anyio.abc.TaskGroup
 
-    def __init__(self, answer: Callable[[int, ApiKey, Any], Any], leader_epoch: int = 1) -> None:
+    def __init__(self, respond: Callable[[int, ApiKey, Any], Any], leader_epoch: int = 1) -> None:
         partition = PartitionView(1, leader_epoch, (1, 2), (1, 2), ())
         self.view = ClusterView(
             brokers={1: Broker(1, "a", 1), 2: Broker(2, "b", 1)},
             topics={"t": TopicView("t", None, False, {0: partition})},
         )
-        self.asked: list[tuple[int, ApiKey]] = []
-        self._answer = answer
+        self.requested: list[tuple[int, ApiKey]] = []
+        self._respond = respond
 
     async def send(self, node_id: int, api: ApiKey, message: Any, **_: object) -> Any:
         await anyio.lowlevel.checkpoint()
-        self.asked.append((node_id, api))
-        return self._answer(node_id, api, message)
+        self.requested.append((node_id, api))
+        return self._respond(node_id, api, message)
 
     def ready(self, node_id: int, api: ApiKey) -> object:
         return self
@@ -144,56 +144,56 @@ def batch_from(offset: int) -> FetchResponse:
     return FetchResponse(responses=(FetchableTopicResponse(topic="t", partitions=(data,)),))
 
 
-def refusal(code: ErrorCode) -> FetchResponse:
+def rejection(code: ErrorCode) -> FetchResponse:
     data = PartitionData(partition_index=0, error_code=code)
     return FetchResponse(responses=(FetchableTopicResponse(topic="t", partitions=(data,)),))
 
 
 async def test_a_leader_sends_a_consumer_to_the_nearest_replica() -> None:
-    def answer(node_id: int, _: ApiKey, message: FetchRequest) -> FetchResponse:
+    def respond(node_id: int, _: ApiKey, message: FetchRequest) -> FetchResponse:
         assert message.rack_id == "r"
         if node_id == 2:
             return batch_from(5)
         data = PartitionData(partition_index=0, preferred_read_replica=2)
         return FetchResponse(responses=(FetchableTopicResponse(topic="t", partitions=(data,)),))
 
-    brokers = Brokers(answer)
+    brokers = Brokers(respond)
     assert await fetch(brokers, reading(5)) == [5]
-    assert [node_id for node_id, _ in brokers.asked] == [1, 2]
+    assert [node_id for node_id, _ in brokers.requested] == [1, 2]
 
 
 async def test_a_lagging_replica_is_abandoned_for_the_leader() -> None:
     is_sent_away = False
 
-    def answer(node_id: int, _: ApiKey, message: FetchRequest) -> FetchResponse:
+    def respond(node_id: int, _: ApiKey, message: FetchRequest) -> FetchResponse:
         nonlocal is_sent_away
         if node_id == 2:
-            return refusal(ErrorCode.OFFSET_OUT_OF_RANGE)
+            return rejection(ErrorCode.OFFSET_OUT_OF_RANGE)
         if is_sent_away:
             return batch_from(5)
         is_sent_away = True
         data = PartitionData(partition_index=0, preferred_read_replica=2)
         return FetchResponse(responses=(FetchableTopicResponse(topic="t", partitions=(data,)),))
 
-    brokers = Brokers(answer)
+    brokers = Brokers(respond)
     assert await fetch(brokers, reading(5)) == [5]
-    assert [node_id for node_id, _ in brokers.asked] == [1, 2, 1]
+    assert [node_id for node_id, _ in brokers.requested] == [1, 2, 1]
 
 
 def truncated_at(end_offset: int) -> Callable[[int, ApiKey, Any], Any]:
-    def answer(_: int, api: ApiKey, message: Any) -> Any:
+    def respond(_: int, api: ApiKey, message: Any) -> Any:
         if api is ApiKey.FETCH:
             return batch_from(message.topics[0].partitions[0].fetch_offset)
         row = EpochEndOffset(partition=0, leader_epoch=1, end_offset=end_offset)
         return OffsetForLeaderEpochResponse(topics=(OffsetForLeaderTopicResult(topic="t", partitions=(row,)),))
 
-    return answer
+    return respond
 
 
 async def test_a_position_is_checked_with_a_new_leader() -> None:
     brokers = Brokers(truncated_at(9), leader_epoch=3)
     assert await fetch(brokers, reading(5, leader_epoch=1)) == [5]
-    assert [api for _, api in brokers.asked] == [ApiKey.OFFSET_FOR_LEADER_EPOCH, ApiKey.FETCH]
+    assert [api for _, api in brokers.requested] == [ApiKey.OFFSET_FOR_LEADER_EPOCH, ApiKey.FETCH]
 
 
 async def test_records_that_a_new_leader_lost_are_not_skipped_silently() -> None:
@@ -284,13 +284,13 @@ async def test_fetching_does_not_visit_quiet_partitions(monkeypatch: pytest.Monk
     leader = ClusterView.leader
     monkeypatch.setattr(ClusterView, "leader", lambda view, at: visited.append(at.partition) or leader(view, at))  # type: ignore[func-returns-value]
 
-    def answer(_: int, __: ApiKey, message: FetchRequest) -> FetchResponse:
+    def respond(_: int, __: ApiKey, message: FetchRequest) -> FetchResponse:
         requests.append(message)
         rows = [PartitionData(partition_index=index, high_watermark=0) for index, _ in named(message) if index]
         rows += [batch_from(offset).responses[0].partitions[0] for index, offset in named(message) if not index]
         return FetchResponse(session_id=7, responses=(FetchableTopicResponse(topic="t", partitions=tuple(rows)),))
 
-    brokers, subscription = Brokers(answer), Subscription()
+    brokers, subscription = Brokers(respond), Subscription()
     led = brokers.view.topics["t"].partitions
     led.update(dict.fromkeys(range(500), led[0]))
     subscription.assign([TopicPartition("t", index) for index in led])

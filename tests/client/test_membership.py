@@ -61,8 +61,8 @@ def stable(m: Membership) -> None:
 def test_a_new_member_rejoins_with_the_assigned_id() -> None:
     m = member()
     assert m.join_request().member_id == ""
-    answer = JoinGroupResponse(error_code=ErrorCode.MEMBER_ID_REQUIRED, member_id="m-1")
-    assert m.on_join(answer, counts, now_ms=0) is Outcome.CONTINUE
+    response = JoinGroupResponse(error_code=ErrorCode.MEMBER_ID_REQUIRED, member_id="m-1")
+    assert m.on_join(response, counts, now_ms=0) is Outcome.CONTINUE
     assert m.join_request().member_id == "m-1"
 
 
@@ -74,8 +74,8 @@ def test_the_leader_assigns_and_all_members_sync() -> None:
     follower = member()
     joined(follower, leader=False)
     assert follower.sync_request().assignments == ()
-    answer = SyncGroupResponse(assignment=encode_assignment([TopicPartition("t", 1)]))
-    assert follower.on_sync(answer) is Outcome.ASSIGNED
+    response = SyncGroupResponse(assignment=encode_assignment([TopicPartition("t", 1)]))
+    assert follower.on_sync(response) is Outcome.ASSIGNED
     assert follower.assignment == [TopicPartition("t", 1)]
 
 
@@ -91,8 +91,8 @@ def test_heartbeats_are_due_while_there_is_a_generation() -> None:
 def test_a_rebalance_makes_the_member_rejoin_with_its_id() -> None:
     m = member()
     stable(m)
-    answer = HeartbeatResponse(error_code=ErrorCode.REBALANCE_IN_PROGRESS)
-    assert m.on_heartbeat(answer, generation_id=1) is Outcome.CONTINUE
+    response = HeartbeatResponse(error_code=ErrorCode.REBALANCE_IN_PROGRESS)
+    assert m.on_heartbeat(response, generation_id=1) is Outcome.CONTINUE
     assert m.state is MemberState.UNJOINED
     assert m.join_request().member_id == "m"
 
@@ -142,14 +142,14 @@ def test_a_cooperative_member_rejoins_with_only_its_retained_partitions() -> Non
     m = member(assignors=(COOPERATIVE_STICKY,))
     m.join_request()
     both = [TopicPartition("t", 0), TopicPartition("t", 1)]
-    answer = JoinGroupResponse(generation_id=1, protocol_name="cooperative-sticky", leader="other", member_id="m")
-    m.on_join(answer, counts, now_ms=0)
+    response = JoinGroupResponse(generation_id=1, protocol_name="cooperative-sticky", leader="other", member_id="m")
+    m.on_join(response, counts, now_ms=0)
     m.on_sync(SyncGroupResponse(assignment=encode_assignment(both)))
     assert m.state is MemberState.STABLE
     m.request_rejoin()
     (protocol,) = m.join_request().protocols
     assert decode_subscription(protocol.metadata).owned == tuple(both)
-    m.on_join(answer, counts, now_ms=0)
+    m.on_join(response, counts, now_ms=0)
     m.on_sync(SyncGroupResponse(assignment=encode_assignment(both[:1])))
     assert (m.state, m.assignment) == (MemberState.UNJOINED, both[:1])
 

@@ -34,7 +34,7 @@ def test_names_may_have_commas() -> None:
 
 
 @pytest.mark.parametrize(
-    ("answers", "message"),
+    ("responses", "message"),
     [
         ([b"r=other,s=W22ZaJ0SNY7soEsUEjb6gQ==,i=4096"], "belongs to another exchange"),
         ([f"r={NONCE},s=W22ZaJ0SNY7soEsUEjb6gQ==,i=4096".encode()], "belongs to another exchange"),
@@ -45,13 +45,13 @@ def test_names_may_have_commas() -> None:
         ([SERVER_FIRST, b"v=?"], "does not know the password"),
     ],
 )
-def test_a_broker_that_violates_scram_is_rejected(answers: list[bytes], message: str) -> None:
+def test_a_broker_that_violates_scram_is_rejected(responses: list[bytes], message: str) -> None:
     exchange = scram()
     next(exchange)
-    for answer in answers[:-1]:
-        exchange.send(answer)
+    for response in responses[:-1]:
+        exchange.send(response)
     with pytest.raises(KafkaError, match=message) as caught:
-        exchange.send(answers[-1])
+        exchange.send(responses[-1])
     assert caught.value.code is ErrorCode.SASL_AUTHENTICATION_FAILED
 
 

@@ -75,19 +75,19 @@ def test_an_unusable_value_is_reported(settings: dict[str, str], message: str) -
 class Tokens(BaseHTTPRequestHandler):
     """An OAuth 2 server that knows one client."""
 
-    asked = 0
+    requested = 0
 
     def do_POST(self) -> None:
-        type(self).asked += 1
+        type(self).requested += 1
         form = self.rfile.read(int(self.headers["Content-Length"]))
         is_known = self.headers["Authorization"] == "Basic YW5uOnNlY3JldA=="  # ann:secret
         assert form == b"grant_type=client_credentials&scope=kafka"
         self.send_response(200 if is_known else 401)
         self.end_headers()
-        answer = (
-            {"access_token": f"token-{self.asked}", "expires_in": 3600} if is_known else {"error": "invalid_client"}
+        response = (
+            {"access_token": f"token-{self.requested}", "expires_in": 3600} if is_known else {"error": "invalid_client"}
         )
-        self.wfile.write(json.dumps(answer).encode())
+        self.wfile.write(json.dumps(response).encode())
 
     def log_message(self, *_: object) -> None:
         """Suppress request logging."""

@@ -107,10 +107,10 @@ def test_the_outcome_of_an_earlier_delivery_is_not_sent() -> None:
 @given(
     st.lists(st.tuples(st.floats(0, 1), st.booleans(), st.booleans()), max_size=5), st.integers(1, 8), st.integers(1, 9)
 )
-def test_fetches_ask_for_exactly_what_is_wanted(states: list[tuple[float, bool, bool]], calls: int, count: int) -> None:
+def test_fetches_request_exactly_what_is_wanted(states: list[tuple[float, bool, bool]], calls: int, count: int) -> None:
     leaders = [Turn(fetched_s, has_records) for fetched_s, has_records, _ in states]
     idle = [leader for leader, state in zip(leaders, states, strict=True) if state[2]]
     plan = plan_fetches(leaders, idle, calls=calls, records=count, now_s=1.0)
-    assert sum(asked for _, asked, _ in plan) == (count if idle else 0)
+    assert sum(requested for _, requested, _ in plan) == (count if idle else 0)
     assert len(plan) <= calls
-    assert all(leader in idle and asked > 0 for leader, asked, _ in plan)
+    assert all(leader in idle and requested > 0 for leader, requested, _ in plan)

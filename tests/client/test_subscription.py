@@ -83,9 +83,9 @@ def test_a_paused_partition_is_neither_fetched_nor_delivered() -> None:
 
 def test_corruption_is_raised_after_the_preceding_records_until_a_seek() -> None:
     subscription = reading(0)
-    damaged = bytearray(batch(2, 2))
-    damaged[-1] ^= 1
-    fetched(subscription, 0, batch(0, 2), bytes(damaged))
+    corrupted = bytearray(batch(2, 2))
+    corrupted[-1] ^= 1
+    fetched(subscription, 0, batch(0, 2), bytes(corrupted))
     assert offsets(subscription) == [0, 1]
     for _ in range(2):
         with pytest.raises(KafkaError, match=r"t-0: the batch at offset 2 is corrupt.*crc"):

@@ -7,7 +7,7 @@ from pathlib import Path
 
 from tests.compat.tools import JavaTools
 
-COMPLAINT = re.compile(
+ERROR_LINE = re.compile(
     r"mismatch|non-consecutive|is followed by|out of order|not found|"
     r"invalid|corrupt|isvalid: false|cannot be|exception|error",
     re.IGNORECASE,
@@ -24,7 +24,7 @@ def warnings(printed: str, files: list[Path]) -> list[str]:
     """Return the tool's warnings. Ignore record payloads, and the false gap that it reports at each file's start."""
     starts = "|".join(str(int(file.stem)) for file in files if file.suffix == ".log") or "nothing"
     quirk = rf"Non-consecutive offsets in .*\n +-1 is followed by (?:{starts})\n"
-    return COMPLAINT.findall(re.sub(quirk, "", re.sub(r"payload: .*", "", printed)))
+    return ERROR_LINE.findall(re.sub(quirk, "", re.sub(r"payload: .*", "", printed)))
 
 
 def logs(data_dir: Path, partitions: str, suffix: str = "log") -> list[Path]:

@@ -14,7 +14,7 @@ from pathlib import Path
 import ottla
 from ottla._protocol.versions import API_VERSIONS, CONTROLLER_APIS, OTTLA_APIS, ApiKey
 from ottla.broker.config import DEVIATIONS
-from tests.golden.deviations import DEVIATIONS as ANSWERS_THAT_DIFFER
+from tests.golden.deviations import DEVIATIONS as DIFFERING_RESPONSES
 
 ROOT = Path(__file__).parents[2]
 PAGE = ROOT / "docs" / "compatibility.md"
@@ -77,10 +77,10 @@ def deviations() -> Iterator[str]:
         yield f"| `{deviation.name}` | `{deviation.ottla}` | {kafka} | {deviation.reason} |"
 
 
-def answers() -> Iterator[str]:
+def responses() -> Iterator[str]:
     yield "| test case | difference |"
     yield "|---|---|"
-    for deviation in ANSWERS_THAT_DIFFER:
+    for deviation in DIFFERING_RESPONSES:
         yield f"| `{deviation.probe}` | {deviation.reason} |"
 
 
@@ -113,7 +113,7 @@ def page() -> str:
         "`tests/golden` holds edge-case requests and Apache Kafka's responses to them (from 4.3.1, and from 4.4.0 "
         "where it differs). Ottla deliberately responds differently to the following. The wording of error messages "
         "differs throughout.",
-        "\n".join(answers()),
+        "\n".join(responses()),
         "In two more cases Ottla succeeds sooner. A topic that a Metadata request auto-creates is in the response to "
         "that request, whereas Kafka returns UNKNOWN_TOPIC_OR_PARTITION until the client retries. A client that "
         "deletes a topic and then lists it with auto-creation enabled therefore sees it again immediately. "

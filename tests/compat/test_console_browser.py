@@ -204,7 +204,7 @@ def test_an_empty_cluster_whose_broker_dies_hangs_and_comes_back(page: Page, mor
         mortal.start()
         fill(mortal.bootstrap_servers)
         shows(page, "orders 2 120")
-        expect(page.locator("#trouble")).not_to_contain_text("does not respond")
+        expect(page.locator("#outage")).not_to_contain_text("does not respond")
         mortal.send_signal(signal.SIGSTOP)
         try:
             shows(page, "The cluster does not respond", "orders 2 120")

@@ -34,10 +34,10 @@ def prometheus(directory: Path, targets: Sequence[str]) -> Iterator[Callable[[st
     def query(expression: str) -> list[float]:
         expression = re.sub(r"\$\w+", lambda found: VARIABLES[found[0]], expression)
         try:
-            answer = client.get(f"http://{address}/api/v1/query", params={"query": expression})
+            response = client.get(f"http://{address}/api/v1/query", params={"query": expression})
         except httpx.ConnectError:
             return []
-        series = [] if answer.status_code == 503 else answer.raise_for_status().json()["data"]["result"]
+        series = [] if response.status_code == 503 else response.raise_for_status().json()["data"]["result"]
         return [value for one in series if math.isfinite(value := float(one["value"][1]))]
 
     options = [

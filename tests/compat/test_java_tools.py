@@ -308,7 +308,7 @@ def test_share_consumers(tools: JavaTools, bootstrap: str, unique: Callable[[str
 
 
 def test_cluster_tools(tools: JavaTools, bootstrap: str, unique: Callable[[str], str]) -> None:
-    """kafka-broker-api-versions, -cluster, -log-dirs, -metadata-quorum, -features and -leader-election are answered."""
+    """kafka-broker-api-versions, -cluster, -log-dirs, -metadata-quorum, -features and -leader-election work."""
     topic, where = unique("tool-cluster"), ("--bootstrap-server", bootstrap)
     tools.run("topics", *where, "--create", "--topic", topic)
     assert "Produce(0): 0 to 13" in tools.run("broker-api-versions", *where)

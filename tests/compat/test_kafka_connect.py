@@ -60,21 +60,21 @@ class Worker:
             self.kill()
             raise
 
-    def ask(self, method: str, path: str, body: Any = None) -> Any:
+    def request(self, method: str, path: str, body: Any = None) -> Any:
         request = urllib.request.Request(
             f"http://127.0.0.1:{self.port}{path}",
             method=method,
             data=None if body is None else json.dumps(body).encode(),
             headers={"Content-Type": "application/json"},
         )
-        with urllib.request.urlopen(request, timeout=30) as answer:
-            return json.loads(answer.read() or b"null")
+        with urllib.request.urlopen(request, timeout=30) as response:
+            return json.loads(response.read() or b"null")
 
-    def is_answering(self) -> bool:
+    def is_responding(self) -> bool:
         assert self.process is not None
         assert self.process.poll() is None, self.output.read_text()[-3000:]
         try:
-            self.ask("GET", "/connectors")
+            self.request("GET", "/connectors")
         except (urllib.error.URLError, OSError):
             return False
         return True
@@ -84,10 +84,10 @@ class Worker:
 
         def is_done() -> bool:
             try:
-                self.ask("PUT", f"/connectors/{name}/config", config)
-            except urllib.error.HTTPError as refused:
-                refused.close()
-                if refused.code not in (404, 409, 500, 503):
+                self.request("PUT", f"/connectors/{name}/config", config)
+            except urllib.error.HTTPError as rejected:
+                rejected.close()
+                if rejected.code not in (404, 409, 500, 503):
                     raise
                 return False
             return True
@@ -99,7 +99,7 @@ class Worker:
 def running(worker: Worker) -> Iterator[Worker]:
     worker.start()
     try:
-        wait_until(worker.is_answering, "the worker does not answer")
+        wait_until(worker.is_responding, "the worker does not respond")
         yield worker
     finally:
         if worker.process is not None and worker.process.poll() is None:
@@ -188,7 +188,7 @@ def test_distributed_and_exactly_once(mortal: BrokerProcess, tmp_path: Path) -> 
         write()
         worker.kill()
         worker.start()
-        wait_until(worker.is_answering, "the worker does not come back")
+        wait_until(worker.is_responding, "the worker does not come back")
         write()
         mortal.kill()
         mortal.start()

@@ -62,15 +62,15 @@ all_kinds = pytest.mark.parametrize(
 
 
 @all_kinds
-def test_random_sequences_are_answered_alike(labs: tuple[Lab, Lab], sequences: ModuleType) -> None:
-    """Random sequences of requests for transactions and consumer groups are answered as Kafka answers them."""
+def test_random_sequences_get_the_same_responses(labs: tuple[Lab, Lab], sequences: ModuleType) -> None:
+    """Random sequences of requests for transactions and consumer groups get the same responses as from Kafka."""
     assert sum(compare_one(labs, sequences) for _ in range(SEQUENCES)) > 0, "Kafka itself was stuck all the time"
 
 
 @pytest.mark.soak
 @all_kinds
-def test_many_random_sequences_are_answered_alike(labs: tuple[Lab, Lab], sequences: ModuleType) -> None:
-    """Many random sequences of requests are answered as Kafka answers them."""
+def test_many_random_sequences_get_the_same_responses(labs: tuple[Lab, Lab], sequences: ModuleType) -> None:
+    """Many random sequences of requests get the same responses as from Kafka."""
     ends_s = time.monotonic() + SOAK_SECONDS / 2
     compared = []
     while not compared or time.monotonic() < ends_s:

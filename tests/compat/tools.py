@@ -85,11 +85,11 @@ class JavaTools:
         try:
             self.process.stdin.write(" ".join(b64encode(field.encode()).decode() for field in fields) + "\n")
             self.process.stdin.flush()
-            answer = self.process.stdout.readline()
+            response = self.process.stdout.readline()
         finally:
             guard.cancel()
-        assert answer, f"{tool} {' '.join(arguments)}: no answer within {timeout_s} s"
-        exit_status, out, err = answer.rstrip("\n").split(" ")
-        printed, complained = b64decode(out).decode(), b64decode(err).decode()
-        assert status is None or int(exit_status) == status, f"exit status {exit_status}\n{printed}\n{complained}"
-        return printed + complained if warnings or status != 0 else printed
+        assert response, f"{tool} {' '.join(arguments)}: no response within {timeout_s} s"
+        exit_status, out, err = response.rstrip("\n").split(" ")
+        printed, warned = b64decode(out).decode(), b64decode(err).decode()
+        assert status is None or int(exit_status) == status, f"exit status {exit_status}\n{printed}\n{warned}"
+        return printed + warned if warnings or status != 0 else printed

@@ -42,7 +42,7 @@ def test_each_provider_fills_values_in(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    ("settings", "complaint"),
+    ("settings", "error_text"),
     [
         (["log.dirs=${env:DATA}"], "config.providers does not name env"),
         (["config.providers=env", "log.dirs=${env:NOT_THERE}"], "NOT_THERE is not set"),
@@ -55,6 +55,6 @@ def test_each_provider_fills_values_in(tmp_path: Path) -> None:
         (["config.providers=vault", "config.providers.vault.class=com.example.Vault"], "com.example.Vault"),
     ],
 )
-def test_unresolvable_placeholders_are_rejected(settings: list[str], complaint: str) -> None:
-    with pytest.raises(InvalidSetting, match=complaint):
+def test_unresolvable_placeholders_are_rejected(settings: list[str], error_text: str) -> None:
+    with pytest.raises(InvalidSetting, match=error_text):
         load(*settings)

@@ -5,12 +5,12 @@ import pytest
 from ottla.connect import plugins
 from ottla.connect.connectors.sql_sink.config import UpsertConfig
 from ottla.connect.connectors.sql_sink.target import _settings
-from ottla.connect.settings import InvalidConfig, read_config, refusals
+from ottla.connect.settings import InvalidConfig, read_config, rejections
 
 
 def rejected(connector: str, name: str, text: str) -> list[str]:
     config_type = plugins.find(connector, "source", "sink").load().config_type
-    return [error.name for error in refusals(config_type, {name: text})]
+    return [error.name for error in rejections(config_type, {name: text})]
 
 
 @pytest.mark.parametrize(

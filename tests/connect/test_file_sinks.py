@@ -41,9 +41,9 @@ def written(directory: Path, records: list[api.SinkRecord], **settings: Any) -> 
 @pytest.mark.parametrize("suffix", ["avro", "parquet"])
 def test_columns_grow_and_a_changed_type_starts_a_new_file(tmp_path: Path, suffix: str) -> None:
     values = [{"a": 1, "b": None}, {"a": 2**70}, {"b": {"c": [1, 2.5]}}, None, {"a": [1, "x"]}, {"a": "one"}, "text"]
-    files, refused = written(tmp_path, records_of(values), format=suffix)
+    files, rejected = written(tmp_path, records_of(values), format=suffix)
     assert rows_of(files) == [{"a": 1, "b": None}, {"a": None, "b": {"c": [1, 2.5]}}, {"a": "one"}, {"value": "text"}]
-    assert (len(files), refused) == (3, [1, 3, 4])
+    assert (len(files), rejected) == (3, [1, 3, 4])
 
 
 @pytest.mark.parametrize("suffix", ["avro", "parquet"])
@@ -61,9 +61,9 @@ def test_types_of_a_schema_are_kept(tmp_path: Path, suffix: str) -> None:
 
 def test_values_stay_inside_the_directory(tmp_path: Path) -> None:
     records = records_of([{"a": ".."}, {"a": "x/{y}"}, {}, {"a": "x" * 300}])
-    files, refused = written(tmp_path, records, path="{value.a}/{time:yyyy-HH}", timezone="Asia/Seoul")
+    files, rejected = written(tmp_path, records, path="{value.a}/{time:yyyy-HH}", timezone="Asia/Seoul")
     names = "%2E.", "x%2F%7By%7D", "__HIVE_DEFAULT_PARTITION__"
-    assert ({path.rpartition("/")[0] for path in files}, refused) == ({f"{name}/1970-09" for name in names}, [3])
+    assert ({path.rpartition("/")[0] for path in files}, rejected) == ({f"{name}/1970-09" for name in names}, [3])
 
 
 def test_a_time_beyond_the_calendar_is_the_records_error(tmp_path: Path) -> None:
@@ -112,7 +112,7 @@ def commit_next(commits: Commits, count: int) -> None:
     commits.commit(files, api.Position(numbers.stop))
 
 
-@pytest.mark.parametrize("event", ["crash", "lost answer", "rival", "fast rival"])
+@pytest.mark.parametrize("event", ["crash", "lost response", "rival", "fast rival"])
 def test_each_record_is_in_one_file_whichever_step_is_interrupted(
     tmp_path: Path, event: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -129,7 +129,7 @@ def test_each_record_is_in_one_file_whichever_step_is_interrupted(
         with suppress(api.ConnectError):
             commits = Commits(store := Interrupted(root, step, interrupt), ".log")
             for _ in range(2):
-                with suppress(*([api.RetriableError] if event == "lost answer" else [])):
+                with suppress(*([api.RetriableError] if event == "lost response" else [])):
                     commit_next(commits, 4)
         commit_next(last := Commits(LocalStore(root), ".log"), 3)
         assert sorted(rows_of({str(f): f.read_bytes() for f in root.glob("*/*.json")})) == list(

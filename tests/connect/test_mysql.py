@@ -155,8 +155,8 @@ def test_the_tables_that_a_statement_may_change(statement: str, expected: set[Ta
 
 def test_a_key_change_becomes_a_delete_and_a_create() -> None:
     records = TABLE.records("u", (1, "x"), (2, "x"), {}, 5, tombstones=True)
-    told = [(r.key, None if r.value is None else r.value["op"], [h.key for h in r.headers]) for r in records]
-    assert told == [
+    reported = [(r.key, None if r.value is None else r.value["op"], [h.key for h in r.headers]) for r in records]
+    assert reported == [
         ({"id": 1}, "d", ["__debezium.newkey"]),
         ({"id": 1}, None, ["__debezium.newkey"]),
         ({"id": 2}, "c", ["__debezium.oldkey"]),

@@ -29,7 +29,7 @@ from tests.kit.sinks import PARTITION, delivery_of, records_of
 def test_http_resumes_at_the_failed_batch_and_finds_the_rejected_record() -> None:
     taken, busy = [], [[4, 5]]
 
-    def answer(request: httpx.Request) -> httpx.Response:
+    def respond(request: httpx.Request) -> httpx.Response:
         if (numbers := json.loads(request.content)) in busy:
             busy.clear()
             return httpx.Response(503)
@@ -38,7 +38,7 @@ def test_http_resumes_at_the_failed_batch_and_finds_the_rejected_record() -> Non
 
     async def main() -> None:
         await task.start()
-        task._client = httpx.AsyncClient(transport=httpx.MockTransport(answer))
+        task._client = httpx.AsyncClient(transport=httpx.MockTransport(respond))
         delivery = delivery_of(task, records_of(range(6)))
         with pytest.raises(RetriableError, match=r"^hook responded with 503"):
             await delivery.run()

@@ -7,12 +7,12 @@ from ottla.connect.api import ConfigError, Secret
 from ottla.connect.connectors.email import EmailConfig
 from ottla.connect.connectors.http_sink import HttpConfig
 from ottla.connect.schema_converters import RegistryConfig
-from ottla.connect.settings import refusals
+from ottla.connect.settings import rejections
 
 
 def rejected(connector: str, name: str) -> list[str]:
     config_type = plugins.find(connector, "source", "sink").load().config_type
-    return [error.name for error in refusals(config_type, {name: "true"})]
+    return [error.name for error in rejections(config_type, {name: "true"})]
 
 
 @pytest.mark.parametrize(
@@ -60,7 +60,7 @@ def test_known_settings_and_those_of_other_parts_are_accepted(connector: str, na
 
 def test_a_converter_rejects_a_trust_store_that_it_would_not_use() -> None:
     texts = {"ssl.truststore.location": "ca.pem", "schema.registry.ssl.truststore.type": "pem"}
-    assert [error.name for error in refusals(RegistryConfig, texts)] == ["ssl.truststore.location"]
+    assert [error.name for error in rejections(RegistryConfig, texts)] == ["ssl.truststore.location"]
 
 
 def test_half_of_a_security_configuration_is_rejected() -> None:

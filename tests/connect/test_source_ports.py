@@ -7,13 +7,13 @@ import pytest
 from ottla._http.security import INSECURE, NAMES
 from ottla.connect.connectors.http_push import EndpointConfig
 from ottla.connect.connectors.syslog import SyslogConfig
-from ottla.connect.settings import keys_of, read_config, refusals, texts_of
+from ottla.connect.settings import keys_of, read_config, rejections, texts_of
 
 
 @pytest.mark.parametrize("config_type", [EndpointConfig, SyslogConfig])
 def test_no_security_setting_is_ignored(config_type: type) -> None:
     names = {*NAMES, "token", "listeners.https.ssl.client.auth"} - {INSECURE, "ottla.allowed.hosts"}
-    rejected = {error.name for error in refusals(config_type, dict.fromkeys(names, "x"))}
+    rejected = {error.name for error in rejections(config_type, dict.fromkeys(names, "x"))}
     assert rejected == names - {key.name for key in keys_of(config_type)}
     assert "ottla.bearer.token" in rejected
 
@@ -25,5 +25,5 @@ def test_required_scopes_reach_the_port() -> None:
 
 
 def test_the_type_of_a_store_is_accepted_as_on_other_ports() -> None:
-    assert refusals(EndpointConfig, {"ssl.keystore.type": "PKCS12", "ssl.truststore.type": "PEM"}) == []
-    assert refusals(SyslogConfig, {"ssl.keystore.type": "PKCS12"}) != []
+    assert rejections(EndpointConfig, {"ssl.keystore.type": "PKCS12", "ssl.truststore.type": "PEM"}) == []
+    assert rejections(SyslogConfig, {"ssl.keystore.type": "PKCS12"}) != []

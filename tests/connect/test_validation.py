@@ -73,9 +73,9 @@ def test_json_that_would_crash_a_sink(tmp_path: Path) -> None:
 def test_secrets_stay_hidden(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("WORD", "swordfish")
     config = SINK | {"batch.size": "${env:WORD}", "user": "${env:WORD}", "url": "ftp://ann:swordfish@h"}
-    answer = validate(find("HttpSink"), config, {"config.providers": "env"})
-    assert answer["error_count"] == 2
-    assert "swordfish" not in f"{answer} {masked(config)} {scrubbed('it was swordfish.', ['swordfish'])}"
+    result = validate(find("HttpSink"), config, {"config.providers": "env"})
+    assert result["error_count"] == 2
+    assert "swordfish" not in f"{result} {masked(config)} {scrubbed('it was swordfish.', ['swordfish'])}"
 
 
 @pytest.mark.parametrize(
@@ -102,14 +102,14 @@ def test_a_request_does_not_quote_a_password_that_is_taken_for_a_port() -> None:
 
 
 def test_missing_certificates_are_reported(tmp_path: Path) -> None:
-    answer = validate(find("HttpSink"), SINK | {"ssl.ca": str(tmp_path / "missing.pem")}, {})
-    assert [name for name, _ in errors_of(answer)] == ["ssl.ca"]
+    result = validate(find("HttpSink"), SINK | {"ssl.ca": str(tmp_path / "missing.pem")}, {})
+    assert [name for name, _ in errors_of(result)] == ["ssl.ca"]
 
 
 def test_the_override_policy_holds() -> None:
     config = SINK | {"consumer.override.sasl.mechanism": "PLAIN", "consumer.override.group.id": "other"}
-    answer = validate(find("HttpSink"), config, {"connector.client.config.override.policy": "Principal"})
-    assert [name for name, _ in errors_of(answer)] == ["consumer.override.group.id"]
+    result = validate(find("HttpSink"), config, {"connector.client.config.override.policy": "Principal"})
+    assert [name for name, _ in errors_of(result)] == ["consumer.override.group.id"]
 
 
 @pytest.mark.parametrize("name", ["rest.extension.classes", "exactly.once.source.support"])
@@ -135,9 +135,9 @@ def test_a_worker_rejects_a_guarantee_that_it_cannot_provide(name: str) -> None:
 )
 def test_a_setting_that_protects_data_is_not_ignored(connector: str, key: str) -> None:
     plugin, named = find(connector), key.partition(".SHA")[0]
-    answer = validate(plugin, {"connector.class": connector, key: "a.b.c"}, {})
-    assert named in dict(errors_of(answer))
-    assert "pepper" not in str(answer)
+    result = validate(plugin, {"connector.class": connector, key: "a.b.c"}, {})
+    assert named in dict(errors_of(result))
+    assert "pepper" not in str(result)
     assert named not in dict(errors_of(validate(plugin, {"connector.class": connector, key: ""}, {})))
     with pytest.raises(InvalidConfig, match=f"{named} is not supported"):  # a stored configuration is not validated
         read_config(plugin.load().config_type, {key: "a.b.c"})
@@ -202,5 +202,5 @@ def test_a_dead_letter_topic_of_a_cdc_source_is_not_called_ineffective() -> None
 
 @pytest.mark.parametrize("connector", ["S3Sink", "IcebergSink"])
 def test_the_url_of_a_store_is_http(connector: str) -> None:
-    answer = validate(find(connector), {"connector.class": connector, "store.url": "file:///lake"}, {})
-    assert "http://" in str(dict(errors_of(answer))["store.url"])
+    result = validate(find(connector), {"connector.class": connector, "store.url": "file:///lake"}, {})
+    assert "http://" in str(dict(errors_of(result))["store.url"])

@@ -16,7 +16,7 @@ class Deviation:
     reason: str
 
     def covers(self, probe: str, difference: str) -> bool:
-        path = difference.partition(": Kafka answers")[0]
+        path = difference.partition(": Kafka returns")[0]
         return probe == self.probe and re.fullmatch(self.places, path) is not None
 
 

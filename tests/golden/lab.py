@@ -30,7 +30,7 @@ from ottla.errors import ErrorCode
 from tests.golden.wire import CLOSED, newest, plain
 from tests.kit.wire import ClosedByBroker, Connection
 
-Answer = Any
+Observation = Any
 
 CLIENT_APIS: Final = tuple(api for api in ApiKey if api not in (*CONTROLLER_APIS, *OTTLA_APIS))
 """The APIs that a client listener serves."""
@@ -82,7 +82,7 @@ class Lab:
         while self._connections:
             self._connections.pop().close()
 
-    def plain(self, value: Any) -> Answer:
+    def plain(self, value: Any) -> Observation:
         return plain(value, run=self.run)
 
     def need(self, api: ApiKey) -> None:
@@ -96,14 +96,16 @@ class Lab:
             self._served.clear()
         connection = self._kept.pop(client_id, None) or self.connect(client_id=client_id)
         try:
-            answer = connection.call(api, newest(api) if version is None else version, message)
+            response = connection.call(api, newest(api) if version is None else version, message)
         except BaseException:
             connection.close()
             raise
         self._kept[client_id] = connection
-        return answer
+        return response
 
-    def ask(self, api: ApiKey, message: Any, *, version: int | None = None, client_id: str | None = "probe") -> Answer:
+    def request(
+        self, api: ApiKey, message: Any, *, version: int | None = None, client_id: str | None = "probe"
+    ) -> Observation:
         """Like `call`, but return the response as plain values, or CLOSED."""
         try:
             return self.plain(self.call(api, message, version=version, client_id=client_id))
@@ -132,8 +134,8 @@ class Lab:
             replication_factor=1,
             configs=tuple(CreatableTopicConfig(name=key, value=value) for key, value in entries.items()),
         )
-        answer = self.call(ApiKey.CREATE_TOPICS, CreateTopicsRequest(topics=(wanted,)))
-        assert answer.topics[0].error_code in {ErrorCode.NONE, ErrorCode.TOPIC_ALREADY_EXISTS}, answer
+        response = self.call(ApiKey.CREATE_TOPICS, CreateTopicsRequest(topics=(wanted,)))
+        assert response.topics[0].error_code in {ErrorCode.NONE, ErrorCode.TOPIC_ALREADY_EXISTS}, response
         self.wait_for_topic(name)
         self._served.add(name)
         return name
@@ -145,8 +147,8 @@ class Lab:
             if found:
                 wanted = tuple(ListOffsetsPartition(partition_index=p.partition_index, timestamp=-1) for p in found)
                 request = ListOffsetsRequest(replica_id=-1, topics=(ListOffsetsTopic(name=name, partitions=wanted),))
-                answer = self.call(ApiKey.LIST_OFFSETS, request).topics[0].partitions
-                if all(partition.error_code is ErrorCode.NONE for partition in answer):
+                response = self.call(ApiKey.LIST_OFFSETS, request).topics[0].partitions
+                if all(partition.error_code is ErrorCode.NONE for partition in response):
                     return
             time.sleep(0.02)
         raise AssertionError(f"{name} is not served after 4 s")
@@ -167,17 +169,17 @@ class Lab:
             request = ProduceRequest(
                 acks=-1, timeout_ms=5000, topic_data=(TopicProduceData(name=name, partition_data=(data,)),)
             )
-            answer = self.call(ApiKey.PRODUCE, request, version=12).responses[0].partition_responses[0]
-            assert answer.error_code is ErrorCode.NONE, answer
-            found.append(answer)
+            response = self.call(ApiKey.PRODUCE, request, version=12).responses[0].partition_responses[0]
+            assert response.error_code is ErrorCode.NONE, response
+            found.append(response)
         return found
 
     def end_offset(self, name: str, *, partition: int = 0) -> int:
         wanted = ListOffsetsTopic(
             name=name, partitions=(ListOffsetsPartition(partition_index=partition, timestamp=-1),)
         )
-        answer = self.call(ApiKey.LIST_OFFSETS, ListOffsetsRequest(replica_id=-1, topics=(wanted,)))
-        offset: int = answer.topics[0].partitions[0].offset
+        response = self.call(ApiKey.LIST_OFFSETS, ListOffsetsRequest(replica_id=-1, topics=(wanted,)))
+        offset: int = response.topics[0].partitions[0].offset
         return offset
 
     def wait_for_coordinators(self) -> None:
@@ -220,26 +222,26 @@ class Probe:
 
     area: str
     name: str
-    ask: Callable[..., Answer]
+    request: Callable[..., Observation]
     each: tuple[Any, ...] | None
     is_by_version: bool = False
 
-    def run(self, lab: Lab) -> Answer:
+    def run(self, lab: Lab) -> Observation:
         lab.start_run()
         try:
             if self.each is None:
-                return lab.plain(self.ask(lab))
-            return {str(variant): lab.plain(self.ask(lab, variant)) for variant in self.each}
+                return lab.plain(self.request(lab))
+            return {str(variant): lab.plain(self.request(lab, variant)) for variant in self.each}
         finally:
             lab.close()
 
-    def stored(self, answer: Answer) -> Answer:
+    def stored(self, response: Observation) -> Observation:
         """Merge identical results into a compact, readable form for storage."""
         if self.is_by_version:
-            return fold({what: fold(by_version) for what, by_version in answer.items()})
-        return answer if self.each is None else fold(answer)
+            return fold({what: fold(by_version) for what, by_version in response.items()})
+        return response if self.each is None else fold(response)
 
-    def loaded(self, stored: Answer) -> Answer:
+    def loaded(self, stored: Observation) -> Observation:
         """Reverse `stored`."""
         if self.is_by_version:
             return {what: unfold(by_version) for what, by_version in unfold(stored).items()}
@@ -249,10 +251,10 @@ class Probe:
 _probes: dict[str, Probe] = {}
 
 
-def probe(*, each: Iterable[Any] | None = None) -> Callable[[Callable[..., Answer]], Callable[..., Answer]]:
+def probe(*, each: Iterable[Any] | None = None) -> Callable[[Callable[..., Observation]], Callable[..., Observation]]:
     """Register a function as a probe named after its module and itself."""
 
-    def register(function: Callable[..., Answer]) -> Callable[..., Answer]:
+    def register(function: Callable[..., Observation]) -> Callable[..., Observation]:
         area = function.__module__.rpartition(".")[2]
         register_probe(Probe(area, function.__name__, function, None if each is None else tuple(each)))
         return function
@@ -279,16 +281,16 @@ def versions(api: ApiKey, *, least: int = 0, most: int = 99) -> Iterator[int]:
     return iter(range(max(low, least), min(high, most) + 1))
 
 
-def fold(answers: dict[str, Answer]) -> Answer:
+def fold(responses: dict[str, Observation]) -> Observation:
     """Merge adjacent variants with the same response: [[["3", "4"], ...], [["5"], ...]]."""
-    return [[list(group), answer] for answer, group in itertools.groupby(answers, key=answers.__getitem__)]
+    return [[list(group), response] for response, group in itertools.groupby(responses, key=responses.__getitem__)]
 
 
-def unfold(folded: Answer) -> dict[str, Answer]:
-    return {variant: answer for group, answer in folded for variant in group}
+def unfold(folded: Observation) -> dict[str, Observation]:
+    return {variant: response for group, response in folded for variant in group}
 
 
-def differences(expected: Answer, found: Answer, path: str = "") -> list[str]:
+def differences(expected: Observation, found: Observation, path: str = "") -> list[str]:
     """List every path where two responses differ, outermost first."""
     if isinstance(expected, dict) and isinstance(found, dict):
         keys = dict.fromkeys([*expected, *found])
@@ -298,4 +300,4 @@ def differences(expected: Answer, found: Answer, path: str = "") -> list[str]:
         return [line for index, (old, new) in pairs for line in differences(old, new, f"{path}/{index}")]
     if found == "<text>" and expected is None:  # Ottla may add an error message where Kafka has none
         return []
-    return [] if expected == found else [f"{path}: Kafka answers {expected!r}, not {found!r}"]
+    return [] if expected == found else [f"{path}: Kafka returns {expected!r}, not {found!r}"]

@@ -18,7 +18,7 @@ from msgspec import Struct, structs
 
 from ottla._protocol.codec import encode_request
 from ottla._protocol.versions import ApiKey
-from tests.golden.lab import Answer, Lab, Probe, register_probe, versions
+from tests.golden.lab import Lab, Observation, Probe, register_probe, versions
 from tests.golden.wire import fields_by_age
 
 AS_IT_IS: Final = "as it is"
@@ -133,16 +133,16 @@ class GoodRequest:
     least: int
     most: int
     leave_out: Collection[str]
-    reduce: Callable[[Lab, Answer], Answer]
+    reduce: Callable[[Lab, Observation], Observation]
 
     def versions(self) -> list[int]:
         return list(versions(self.api, least=self.least, most=self.most))
 
-    def ask(self, lab: Lab, number: int, version: int, bend: Callable[[Any], Any]) -> Answer:
+    def request(self, lab: Lab, number: int, version: int, bend: Callable[[Any], Any]) -> Observation:
         """Send one mutated request under a unique name."""
         own = lab.name(f"{self.api.name.lower()}{self.stem}-{number}")
-        answer = lab.plain(self.reduce(lab, lab.ask(self.api, bend(self.make(lab, own)), version=version)))
-        return json.loads(json.dumps(answer).replace(lab.plain(own), "NAME"))
+        response = lab.plain(self.reduce(lab, lab.request(self.api, bend(self.make(lab, own)), version=version)))
+        return json.loads(json.dumps(response).replace(lab.plain(own), "NAME"))
 
 
 good_requests: list[GoodRequest] = []
@@ -156,7 +156,7 @@ def odd(
     least: int = 0,
     most: int = 99,
     leave_out: Collection[str] = (),
-    reduce: Callable[[Lab, Answer], Answer] = lambda _, answer: answer,
+    reduce: Callable[[Lab, Observation], Observation] = lambda _, response: response,
 ) -> Callable[[Good], Good]:
     """Register a probe that sends a valid request with each field mutated, in each version.
 
@@ -171,8 +171,8 @@ def odd(
         numbers = itertools.count()
         name = f"{api.name.lower()}{stem}"
 
-        def ask(lab: Lab) -> Answer:
-            told: dict[str, dict[str, Answer]] = {}
+        def send(lab: Lab) -> Observation:
+            results: dict[str, dict[str, Observation]] = {}
             for version in request.versions():
                 shape = good(lab, lab.name(f"{name}-{next(numbers)}"))
                 for what in [what for what, _ in _once(bends(shape, api=api, version=version))]:
@@ -182,11 +182,11 @@ def odd(
                             found = bends(base, api=api, version=version, wanted=what.__eq__)
                             return next(bent for _, bent in found)
 
-                        told.setdefault(what, {})[str(version)] = request.ask(lab, next(numbers), version, bend)
-            return told
+                        results.setdefault(what, {})[str(version)] = request.request(lab, next(numbers), version, bend)
+            return results
 
         good_requests.append(request)
-        register_probe(Probe(good.__module__.rpartition(".")[2], name, ask, None, is_by_version=True))
+        register_probe(Probe(good.__module__.rpartition(".")[2], name, send, None, is_by_version=True))
         return good
 
     return register

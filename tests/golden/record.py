@@ -1,6 +1,6 @@
 """Run all probes on a broker and record its responses: `python -m tests.golden.record HOST:PORT [AREA...]`.
 
-The tables in tests/golden/answers were recorded from a fresh Apache Kafka 4.3.1, with the differences of 4.4.0 stored
+The tables in tests/golden/responses were recorded from a fresh Apache Kafka 4.3.1, with the differences of 4.4.0 stored
 next to them (`tests.golden.recorded`). The broker was one node with both roles, replication factors of 1,
 group.initial.rebalance.delay.ms=0, and defaults otherwise.
 """
@@ -13,24 +13,24 @@ import time
 from pathlib import Path
 
 from tests.golden import recorded
-from tests.golden.lab import Answer, Lab, Probe, all_probes
+from tests.golden.lab import Lab, Observation, Probe, all_probes
 
-ANSWERS = Path(__file__).parent / "answers"
+RECORDING = Path(__file__).parent / "responses"
 
 
-def load(area: str) -> dict[str, Answer]:
-    path = ANSWERS / f"{area}.json"
-    found: dict[str, Answer] = recorded.load(path) if path.exists() else {}
+def load(area: str) -> dict[str, Observation]:
+    path = RECORDING / f"{area}.json"
+    found: dict[str, Observation] = recorded.load(path) if path.exists() else {}
     return found
 
 
-def expected(probe: Probe) -> Answer:
+def expected(probe: Probe) -> Observation:
     """Return the recorded response, as a dictionary for a probe with variants."""
     return probe.loaded(load(probe.area)[probe.name])
 
 
-def as_stored(answer: Answer) -> Answer:
-    return json.loads(json.dumps(answer))
+def as_stored(response: Observation) -> Observation:
+    return json.loads(json.dumps(response))
 
 
 def main(bootstrap: str, *areas: str) -> None:
@@ -38,12 +38,12 @@ def main(bootstrap: str, *areas: str) -> None:
     lab = Lab((host, int(port)), settle_seconds=0.15)
     lab.wait_for_coordinators()
     time.sleep(3)  # until all partitions of the offsets topic are loaded
-    tables: dict[str, dict[str, Answer]] = {}
+    tables: dict[str, dict[str, Observation]] = {}
     for probe in all_probes().values():
         if not areas or probe.area in areas:
             tables.setdefault(probe.area, {})[probe.name] = probe.stored(probe.run(lab))
     for area, table in tables.items():
-        recorded.keep(ANSWERS / f"{area}.json", table)
+        recorded.keep(RECORDING / f"{area}.json", table)
         print(f"{area}: {len(table)} probes")
 
 

@@ -21,9 +21,9 @@ def load(path: Path) -> Any:
     return patched(json.loads(path.read_text()), json.loads(later.read_text()) if later.exists() else None)
 
 
-def keep(path: Path, answers: Any) -> None:
+def keep(path: Path, responses: Any) -> None:
     """Store the responses of Apache Kafka 4.4.0 as differences from the existing recording."""
-    difference = difference_of(json.loads(path.read_text()), json.loads(json.dumps(answers)))
+    difference = difference_of(json.loads(path.read_text()), json.loads(json.dumps(responses)))
     later = path.with_suffix(LATER)
     if difference is None:
         later.unlink(missing_ok=True)

@@ -45,10 +45,10 @@ def prepared(lab: Lab) -> Lab:
 def test_responses_match_kafka(lab: Lab, key: str) -> None:
     probe = PROBES[key]
     try:
-        answer = as_stored(probe.run(lab))
+        response = as_stored(probe.run(lab))
     except NotAdvertised as error:
         pytest.skip(f"{error} is not advertised")
-    different = differences(expected(probe), answer)
+    different = differences(expected(probe), response)
     unexpected = [line for line in different if not any(deviation.covers(key, line) for deviation in DEVIATIONS)]
     assert not unexpected, "\n".join(unexpected)
     if "OTTLA_COMPAT_BOOTSTRAP" not in os.environ:

@@ -19,6 +19,6 @@ def break_disk(disk: Path) -> None:
     disk.symlink_to(disk)
 
 
-def mend_disk(disk: Path) -> None:
+def repair_disk(disk: Path) -> None:
     disk.unlink()
     give_back(disk)

@@ -107,8 +107,8 @@ def lines_of(file: Path) -> list[str]:
 def make_source(worker: ConnectWorker, file: Path, topic: str, **more: str) -> None:
     config = {"connector.class": FILE + "SourceConnector", "file": str(file), "topic": topic}
     config |= {name.replace("_", "."): text for name, text in more.items()}
-    status, _, answer = worker.rest.ask("PUT", f"/connectors/{topic}/config", config)
-    assert status in (200, 201), answer
+    status, _, response = worker.rest.request("PUT", f"/connectors/{topic}/config", config)
+    assert status in (200, 201), response
 
 
 def read_json_values(servers: str, topic: str, count: int) -> list[Any]:

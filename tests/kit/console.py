@@ -92,4 +92,4 @@ def join_and_fall_silent(servers: str, group_id: str, client_id: str, *, session
         protocols=(JoinGroupRequestProtocol(name="range", metadata=b""),),
     )
     with Wire(int(servers.rpartition(":")[2])) as wire:
-        return wait_until(lambda: wire.ask(ApiKey.JOIN_GROUP, 3, request, client_id=client_id).member_id)
+        return wait_until(lambda: wire.request(ApiKey.JOIN_GROUP, 3, request, client_id=client_id).member_id)

@@ -117,8 +117,8 @@ class Cluster:
         response: BrokerRegistrationResponse
         try:
             response = self.call(BrokerRegistrationRequest(**request))
-        except Rejected as refused:
-            response = BrokerRegistrationResponse(error_code=refused.code)
+        except Rejected as rejected:
+            response = BrokerRegistrationResponse(error_code=rejected.code)
         if response.broker_epoch >= 0:
             self.epochs[broker_id] = response.broker_epoch
         return response
@@ -221,9 +221,9 @@ def propose(
         ),
     )
     request = decode_request(ApiKey.ALTER_PARTITION, version, encode_request(ApiKey.ALTER_PARTITION, version, request))
-    answer = cluster.call(request)
-    assert answer.error_code is ErrorCode.NONE
-    partition: AlterPartitionResponsePartitionData = answer.topics[0].partitions[0]
+    response = cluster.call(request)
+    assert response.error_code is ErrorCode.NONE
+    partition: AlterPartitionResponsePartitionData = response.topics[0].partitions[0]
     return partition
 
 

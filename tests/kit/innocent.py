@@ -16,12 +16,12 @@ PAUSE_S = 0.005
 
 
 def memory_bytes(broker: BrokerProcess, what: str = "VmRSS") -> int:
-    """Return the memory use of a broker process. `VmHWM` is the peak since `forget_peak`."""
+    """Return the memory use of a broker process. `VmHWM` is the peak since `reset_peak`."""
     status = Path(f"/proc/{broker.pid}/status").read_text()
     return next(int(line.split()[1]) << 10 for line in status.splitlines() if line.startswith(what))
 
 
-def forget_peak(broker: BrokerProcess) -> None:
+def reset_peak(broker: BrokerProcess) -> None:
     Path(f"/proc/{broker.pid}/clear_refs").write_text("5")
 
 
@@ -58,9 +58,9 @@ class Innocent:
                 while not is_last:
                     is_last = self._stopping.wait(PAUSE_S)  # one last request, which queues after the attack's backlog
                     began_s = time.monotonic()
-                    answer = wire.produce(self._topic, b"innocent")
+                    response = wire.produce(self._topic, b"innocent")
                     self.waits_s.append(time.monotonic() - began_s)
-                    assert answer.error_code is ErrorCode.NONE
+                    assert response.error_code is ErrorCode.NONE
                     self._is_served.set()
         except Exception as error:
             self.failure = error
@@ -69,7 +69,7 @@ class Innocent:
 
     def __enter__(self) -> Innocent:
         self._before_bytes = memory_bytes(self._broker)
-        forget_peak(self._broker)
+        reset_peak(self._broker)
         self._thread.start()
         self._is_served.wait()
         return self

@@ -125,11 +125,11 @@ def knock(data: bytes) -> None:
         except (MalformedMessage, StopIteration):
             return
         try:
-            authenticator.answer(client, (0, key, version, correlation_id, None, body[version > 1 :]), _nothing).send(
+            authenticator.respond(client, (0, key, version, correlation_id, None, body[version > 1 :]), _nothing).send(
                 None
             )
-        except StopIteration as answered:
-            if isinstance(answered.value, (FinalResponse, CloseConnection)):
+        except StopIteration as responses:
+            if isinstance(responses.value, (FinalResponse, CloseConnection)):
                 return
         else:
             raise AssertionError("the authenticator waits")

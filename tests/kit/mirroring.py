@@ -79,7 +79,7 @@ class Copy:
             records=b"".join(batches),
         )
         topic = MirrorAppendTopic(name=self.name, topic_id=self.topic_id, partitions=(append,))
-        response = self.wire.ask(ApiKey.APPEND_MIRROR_BATCHES, 0, AppendMirrorBatchesRequest(topics=(topic,)))
+        response = self.wire.request(ApiKey.APPEND_MIRROR_BATCHES, 0, AppendMirrorBatchesRequest(topics=(topic,)))
         if response.error_code is not ErrorCode.NONE:
             return MirrorAppendResult(error_code=response.error_code)
         return response.topics[0].partitions[0]  # type: ignore[no-any-return]
@@ -102,7 +102,7 @@ class Copy:
 
     def describe(self) -> DescribeMirrorsResponse:
         request = DescribeMirrorsRequest(names=(self.name,), notes_of_cluster_id=SOURCE_CLUSTER_ID, is_consistent=True)
-        return self.wire.ask(ApiKey.DESCRIBE_MIRRORS, 0, request)  # type: ignore[no-any-return]
+        return self.wire.request(ApiKey.DESCRIBE_MIRRORS, 0, request)  # type: ignore[no-any-return]
 
     def offsets(self, offset: int = 0) -> list[int]:
         """Return the offsets of the records that a consumer reads from here on. They must equal their values."""
@@ -118,7 +118,7 @@ class Copy:
                 offset = batch.last_offset + 1
 
     def _result(self, api: ApiKey, request: Any) -> MirrorTopicResult:
-        response = self.wire.ask(api, 0, request)
+        response = self.wire.request(api, 0, request)
         if response.error_code is not ErrorCode.NONE:
             return MirrorTopicResult(error_code=response.error_code, error_message=response.error_message)
         return next(topic for topic in response.topics if topic.name == self.name)

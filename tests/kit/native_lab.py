@@ -35,7 +35,7 @@ def wall_ms() -> int:
 
 
 class NativeLab:
-    """Topics by name with a number of partitions; `ask` sends a request and returns the response as our dataclass."""
+    """Topics by name with a number of partitions; `request` returns the response as our dataclass."""
 
     def __init__(self, directory: Path, topics: dict[str, int], **options: str) -> None:
         open_data_dirs([str(directory)], node_id=1)
@@ -87,7 +87,7 @@ class NativeLab:
         """Wait until there is something to poll for."""
         return bool(select.select([self.plane.step_fileno()], [], [], seconds)[0])
 
-    def ask(self, api: ApiKey, version: int, message: Any) -> Any:
+    def request(self, api: ApiKey, version: int, message: Any) -> Any:
         flexible = is_flexible(api, version)
         header = struct.pack(">hhih4s", api, version, CORRELATION_ID, 4, b"test") + (b"\0" if flexible else b"")
         body = encode_request(api, version, message)

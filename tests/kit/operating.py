@@ -60,7 +60,7 @@ def wait_formed(cluster: LocalCluster) -> None:
     for node in cluster.nodes.values():
         with Wire(node.port) as wire:
             wait_until(
-                lambda: len(wire.ask(ApiKey.METADATA, 9, MetadataRequest(topics=())).brokers) == len(cluster.nodes)
+                lambda: len(wire.request(ApiKey.METADATA, 9, MetadataRequest(topics=())).brokers) == len(cluster.nodes)
             )
 
 
@@ -72,7 +72,7 @@ def partition(node: BrokerProcess, topic: str) -> Any:
 def _partition(port: int, topic: str) -> Any:
     request = MetadataRequest(topics=(MetadataRequestTopic(name=topic),), allow_auto_topic_creation=False)
     with Wire(port) as wire:
-        return wait_until(lambda: wire.ask(ApiKey.METADATA, 9, request).topics[0].partitions)[0]
+        return wait_until(lambda: wire.request(ApiKey.METADATA, 9, request).topics[0].partitions)[0]
 
 
 def wait_in_sync(node: BrokerProcess, topic: str, replicas: Sequence[int]) -> None:

@@ -73,7 +73,7 @@ class ShareLab:
             replies = replies + self.shard.on_high_watermark(self.log_end_offset, now)
         return replies
 
-    def ask(self, outcome: Any) -> Any:
+    def request(self, outcome: Any) -> Any:
         (reply,) = self.drain(self.shard.submit(outcome, self.now), self.now)
         assert reply.error is ErrorCode.NONE
         return reply.response
@@ -87,11 +87,11 @@ class ShareLab:
         data = initialize_share_group_state.PartitionData(
             partition=key.partition, state_epoch=state_epoch, start_offset=start_offset
         )
-        return self.ask(self.machine.initialize(key, data, 1, self.now))
+        return self.request(self.machine.initialize(key, data, 1, self.now))
 
     def read(self, leader_epoch: int = -1, key: SharePartition = KEY) -> Any:
         data = read_share_group_state.PartitionData(partition=key.partition, leader_epoch=leader_epoch)
-        return self.ask(self.machine.read(key, data, 1, self.now))
+        return self.request(self.machine.read(key, data, 1, self.now))
 
     def write(
         self,
@@ -115,12 +115,12 @@ class ShareLab:
                 for first, last, state, count in batches
             ),
         )
-        return self.ask(self.machine.write(key, data, 1, self.now))
+        return self.request(self.machine.write(key, data, 1, self.now))
 
     def delete(self, key: SharePartition = KEY) -> Any:
         data = delete_share_group_state.PartitionData(partition=key.partition)
-        return self.ask(self.machine.delete(key, data, 1, self.now))
+        return self.request(self.machine.delete(key, data, 1, self.now))
 
     def summary(self, key: SharePartition = KEY) -> Any:
         data = read_share_group_state_summary.PartitionData(partition=key.partition)
-        return self.ask(self.machine.summarize(key, data, 1, self.now))
+        return self.request(self.machine.summarize(key, data, 1, self.now))

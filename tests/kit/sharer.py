@@ -35,7 +35,7 @@ def configure(wire: Wire, group: str, **configs: str) -> None:
     """Set configs of a group; an underscore in a name is a dot."""
     rows = tuple(AlterableConfig(name=name.replace("_", "."), value=value) for name, value in configs.items())
     resource = AlterConfigsResource(resource_type=GROUP_CONFIGS, resource_name=group, configs=rows)
-    response = wire.ask(ApiKey.INCREMENTAL_ALTER_CONFIGS, 1, IncrementalAlterConfigsRequest(resources=(resource,)))
+    response = wire.request(ApiKey.INCREMENTAL_ALTER_CONFIGS, 1, IncrementalAlterConfigsRequest(resources=(resource,)))
     assert response.responses[0].error_code is ErrorCode.NONE, response
 
 
@@ -45,7 +45,9 @@ def deliveries(wire: Wire, group: str, topic: str) -> Any:
     groups = (share_offsets.DescribeShareGroupOffsetsRequestGroup(group_id=group, topics=topics),)
     request = share_offsets.DescribeShareGroupOffsetsRequest(groups=groups, include_deliveries=True)
     (found,) = wait_until(
-        lambda: wire.ask(ApiKey.DESCRIBE_SHARE_GROUP_OFFSETS, 1, request).groups[0].topics[0].partitions[0].deliveries
+        lambda: (
+            wire.request(ApiKey.DESCRIBE_SHARE_GROUP_OFFSETS, 1, request).groups[0].topics[0].partitions[0].deliveries
+        )
     )
     return found
 
@@ -58,7 +60,7 @@ class Sharer(Wire):
         self.group, self.topic, self.partition = group, topic, partition
         self.member_id = base64.urlsafe_b64encode(uuid.uuid4().bytes).rstrip(b"=").decode()
         request = MetadataRequest(topics=(MetadataRequestTopic(name=topic),))
-        (found,) = self.ask(ApiKey.METADATA, 12, request).topics
+        (found,) = self.request(ApiKey.METADATA, 12, request).topics
         self.topic_id: uuid.UUID = found.topic_id
         self.member_epoch = 0
         self.epoch = 0
@@ -74,7 +76,7 @@ class Sharer(Wire):
 
     def _join(self) -> None:
         find = FindCoordinatorRequest(coordinator_keys=(self.group,))
-        assert self.ask(ApiKey.FIND_COORDINATOR, 6, find).coordinators[0].error_code is ErrorCode.NONE
+        assert self.request(ApiKey.FIND_COORDINATOR, 6, find).coordinators[0].error_code is ErrorCode.NONE
         deadline_s = time.monotonic() + 10
         while time.monotonic() < deadline_s:
             request = ShareGroupHeartbeatRequest(
@@ -83,7 +85,7 @@ class Sharer(Wire):
                 member_epoch=self.member_epoch,
                 subscribed_topic_names=(self.topic,),
             )
-            response = self.ask(ApiKey.SHARE_GROUP_HEARTBEAT, 1, request)
+            response = self.request(ApiKey.SHARE_GROUP_HEARTBEAT, 1, request)
             assert response.error_code is ErrorCode.NONE, response
             self.member_epoch = response.member_epoch
             if response.assignment is not None and response.assignment.topic_partitions:
@@ -92,7 +94,7 @@ class Sharer(Wire):
 
     def leave(self) -> None:
         request = ShareGroupHeartbeatRequest(group_id=self.group, member_id=self.member_id, member_epoch=-1)
-        assert self.ask(ApiKey.SHARE_GROUP_HEARTBEAT, 1, request).error_code is ErrorCode.NONE
+        assert self.request(ApiKey.SHARE_GROUP_HEARTBEAT, 1, request).error_code is ErrorCode.NONE
 
     def begin_fetch(
         self, *, max_wait_ms: int = 10_000, max_records: int = 500, epoch: int | None = None, is_strict: bool = False
@@ -137,7 +139,7 @@ class Sharer(Wire):
             share_session_epoch=self.epoch,
             topics=(share_acknowledge.AcknowledgeTopic(topic_id=self.topic_id, partitions=(row,)),),
         )
-        response = self.ask(ApiKey.SHARE_ACKNOWLEDGE, 2, request)
+        response = self.request(ApiKey.SHARE_ACKNOWLEDGE, 2, request)
         if response.error_code is not ErrorCode.NONE:
             return response.error_code  # type: ignore[no-any-return]
         self.epoch += 1

@@ -54,7 +54,7 @@ class TransactionBench:
     def _take(self, replies: list[Reply]) -> None:
         while True:
             for reply in replies:
-                assert reply.token not in self.replies, "answered twice"
+                assert reply.token not in self.replies, "two responses"
                 self.replies[reply.token] = reply
             batch = self.shard.next_batch()
             if batch is None:

@@ -35,7 +35,7 @@ class TransactionalProducer:
     def init(self) -> TransactionalProducer:
         """Initialize the transactional id, which aborts any open transaction of an earlier producer."""
         find = FindCoordinatorRequest(key_type=1, coordinator_keys=(self.name,))
-        found = self.wire.ask(ApiKey.FIND_COORDINATOR, 4, find).coordinators[0]
+        found = self.wire.request(ApiKey.FIND_COORDINATOR, 4, find).coordinators[0]
         assert found.error_code is ErrorCode.NONE, found
         request = InitProducerIdRequest(
             transactional_id=self.name,
@@ -44,12 +44,12 @@ class TransactionalProducer:
             producer_epoch=-1,
         )
         for _ in range(200):
-            answer = self.wire.ask(ApiKey.INIT_PRODUCER_ID, 4, request)
-            if answer.error_code is ErrorCode.NONE:
-                self.producer_id, self.epoch = answer.producer_id, answer.producer_epoch
+            response = self.wire.request(ApiKey.INIT_PRODUCER_ID, 4, request)
+            if response.error_code is ErrorCode.NONE:
+                self.producer_id, self.epoch = response.producer_id, response.producer_epoch
                 self.sequences.clear()
                 return self
-            assert answer.error_code is ErrorCode.CONCURRENT_TRANSACTIONS, answer
+            assert response.error_code is ErrorCode.CONCURRENT_TRANSACTIONS, response
             time.sleep(0.01)
         raise AssertionError("the transaction before does not end")
 
@@ -65,10 +65,10 @@ class TransactionalProducer:
         )
         data = TopicProduceData(name=topic, partition_data=(PartitionProduceData(index=partition, records=batch),))
         request = ProduceRequest(transactional_id=self.name, acks=-1, timeout_ms=10_000, topic_data=(data,))
-        answer = self.wire.ask(ApiKey.PRODUCE, version, request).responses[0].partition_responses[0]
-        if answer.error_code is ErrorCode.NONE:
+        response = self.wire.request(ApiKey.PRODUCE, version, request).responses[0].partition_responses[0]
+        if response.error_code is ErrorCode.NONE:
             self.sequences[at] = sequence + len(values)
-        return answer.error_code  # type: ignore[no-any-return]
+        return response.error_code  # type: ignore[no-any-return]
 
     def send_offset(self, group: str, topic: str, offset: int) -> ErrorCode:
         """Commit an offset of partition 0 as part of the transaction."""
@@ -80,18 +80,18 @@ class TransactionalProducer:
             producer_epoch=self.epoch,
             topics=(TxnOffsetCommitRequestTopic(name=topic, partitions=(partition,)),),
         )
-        answer = self.wire.ask(ApiKey.TXN_OFFSET_COMMIT, 5, request)
-        return answer.topics[0].partitions[0].error_code  # type: ignore[no-any-return]
+        response = self.wire.request(ApiKey.TXN_OFFSET_COMMIT, 5, request)
+        return response.topics[0].partitions[0].error_code  # type: ignore[no-any-return]
 
     def end(self, *, commit: bool) -> ErrorCode:
         request = EndTxnRequest(
             transactional_id=self.name, producer_id=self.producer_id, producer_epoch=self.epoch, committed=commit
         )
-        answer = self.wire.ask(ApiKey.END_TXN, 5, request)
-        if answer.error_code is ErrorCode.NONE:
-            self.producer_id, self.epoch = answer.producer_id, answer.producer_epoch
+        response = self.wire.request(ApiKey.END_TXN, 5, request)
+        if response.error_code is ErrorCode.NONE:
+            self.producer_id, self.epoch = response.producer_id, response.producer_epoch
             self.sequences.clear()
-        return answer.error_code  # type: ignore[no-any-return]
+        return response.error_code  # type: ignore[no-any-return]
 
 
 def committed_values(wire: Wire, topic: str, *, until: int, partition: int = 0, timeout_s: float = 10) -> list[bytes]:
@@ -105,7 +105,7 @@ def committed_values(wire: Wire, topic: str, *, until: int, partition: int = 0, 
             isolation_level=READ_COMMITTED,
             topics=(FetchTopic(topic=topic, partitions=(wanted,)),),
         )
-        data = wire.ask(ApiKey.FETCH, 12, request).responses[0].partitions[0]
+        data = wire.request(ApiKey.FETCH, 12, request).responses[0].partitions[0]
         assert data.error_code is ErrorCode.NONE, data
         if data.last_stable_offset >= until:
             break

@@ -24,7 +24,7 @@ class Table:
 
     def __init__(self) -> None:
         self.members: dict[str, set[TopicPartition]] = {}
-        self.asked: list[tuple[str, list[TopicPartition], bool]] = []
+        self.requested: list[tuple[str, list[TopicPartition], bool]] = []
         self.errors: list[ErrorCode] = []
         """Errors to return first, once each."""
 
@@ -37,7 +37,7 @@ class Table:
         *,
         verify_only: bool,
     ) -> Mapping[TopicPartition, ErrorCode]:
-        self.asked.append((transactional_id, list(partitions), verify_only))
+        self.requested.append((transactional_id, list(partitions), verify_only))
         if self.errors:
             return dict.fromkeys(partitions, self.errors.pop(0))
         members = self.members.setdefault(transactional_id, set())
@@ -77,7 +77,7 @@ def results(response: Any) -> list[tuple[ErrorCode, int]]:
 
 
 def produce(wire: Wire, *batches: bytes, version: int = 12) -> list[tuple[ErrorCode, int]]:
-    return results(wire.ask(ApiKey.PRODUCE, version, request(*batches)))
+    return results(wire.request(ApiKey.PRODUCE, version, request(*batches)))
 
 
 def end(wire: Wire, *, commit: bool, epoch: int = 0, transaction_version: int = 0) -> list[ErrorCode]:
@@ -89,5 +89,5 @@ def end(wire: Wire, *, commit: bool, epoch: int = 0, transaction_version: int = 
         coordinator_epoch=1,
         transaction_version=transaction_version,
     )
-    answer = wire.ask(ApiKey.WRITE_TXN_MARKERS, 2, WriteTxnMarkersRequest(markers=(marker,)))
-    return [p.error_code for m in answer.markers for t in m.topics for p in t.partitions]
+    response = wire.request(ApiKey.WRITE_TXN_MARKERS, 2, WriteTxnMarkersRequest(markers=(marker,)))
+    return [p.error_code for m in response.markers for t in m.topics for p in t.partitions]

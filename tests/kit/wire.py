@@ -91,7 +91,7 @@ class Connection:
         """Return the body of the next response, which must belong to the last request sent."""
         frame = self.receive_frame()
         (correlation_id,) = struct.unpack_from(">i", frame)
-        assert correlation_id == self.correlation_id, f"answer to {correlation_id}, awaited {self.correlation_id}"
+        assert correlation_id == self.correlation_id, f"response to {correlation_id}, awaited {self.correlation_id}"
         if not flexible:
             return frame[4:]
         assert frame[4] == 0, "tagged fields in a response header"
@@ -114,7 +114,7 @@ class Wire(Connection):
     def __init__(self, port: int) -> None:
         super().__init__(("127.0.0.1", port))
 
-    def ask(self, api: ApiKey, version: int, message: Any, *, client_id: str | None = "wire") -> Any:
+    def request(self, api: ApiKey, version: int, message: Any, *, client_id: str | None = "wire") -> Any:
         """Send a request and return the response."""
         self.send(api, version, message, client_id=client_id)
         return self.receive(api, version)
@@ -137,7 +137,7 @@ class Wire(Connection):
     ) -> PartitionProduceResponse:
         """Produce an encoded batch to an existing topic, and return the partition response."""
         data = TopicProduceData(name=topic, partition_data=(PartitionProduceData(index=partition, records=batch),))
-        response = self.ask(ApiKey.PRODUCE, 9, ProduceRequest(acks=acks, timeout_ms=10_000, topic_data=(data,)))
+        response = self.request(ApiKey.PRODUCE, 9, ProduceRequest(acks=acks, timeout_ms=10_000, topic_data=(data,)))
         return response.responses[0].partition_responses[0]  # type: ignore[no-any-return]
 
     def fetch(self, topic: str, offset: int = 0, *, partition: int = 0, max_wait_ms: int = 0) -> PartitionData:
@@ -146,7 +146,7 @@ class Wire(Connection):
         request = FetchRequest(
             max_wait_ms=max_wait_ms, min_bytes=1, topics=(FetchTopic(topic=topic, partitions=(wanted,)),)
         )
-        response = self.ask(ApiKey.FETCH, 12, request)
+        response = self.request(ApiKey.FETCH, 12, request)
         return response.responses[0].partitions[0]  # type: ignore[no-any-return]
 
     def values(self, topic: str, offset: int = 0, *, partition: int = 0) -> list[bytes]:
@@ -171,12 +171,12 @@ class Wire(Connection):
                 CreatableTopicConfig(name=name.replace("_", "."), value=value) for name, value in configs.items()
             ),
         )
-        response = self.ask(ApiKey.CREATE_TOPICS, 7, CreateTopicsRequest(topics=(wanted,), timeout_ms=10_000))
+        response = self.request(ApiKey.CREATE_TOPICS, 7, CreateTopicsRequest(topics=(wanted,), timeout_ms=10_000))
         assert response.topics[0].error_code is ErrorCode.NONE, response
 
     def create(self, topic: str) -> None:
         """Create a topic through auto-creation."""
-        response = self.ask(ApiKey.METADATA, 9, MetadataRequest(topics=(MetadataRequestTopic(name=topic),)))
+        response = self.request(ApiKey.METADATA, 9, MetadataRequest(topics=(MetadataRequestTopic(name=topic),)))
         assert response.topics[0].error_code is ErrorCode.NONE, response
 
     def is_silent(self, *, wait_s: float = 0.2) -> bool:
@@ -185,5 +185,5 @@ class Wire(Connection):
 
     def delete(self, topic: str) -> None:
         """Return when the topic is gone."""
-        response = self.ask(ApiKey.DELETE_TOPICS, 5, DeleteTopicsRequest(topic_names=(topic,), timeout_ms=60_000))
+        response = self.request(ApiKey.DELETE_TOPICS, 5, DeleteTopicsRequest(topic_names=(topic,), timeout_ms=60_000))
         assert response.responses[0].error_code is ErrorCode.NONE, response

@@ -102,9 +102,9 @@ class Appender(Client):
         wire.create_with(self.name, **self.configs)
         if self.idempotent:
             request = InitProducerIdRequest(transactional_id=None, transaction_timeout_ms=60_000)
-            answer = wire.ask(ApiKey.INIT_PRODUCER_ID, 4, request)
-            assert answer.error_code is ErrorCode.NONE
-            self._producer = (answer.producer_id, answer.producer_epoch)
+            response = wire.request(ApiKey.INIT_PRODUCER_ID, 4, request)
+            assert response.error_code is ErrorCode.NONE
+            self._producer = (response.producer_id, response.producer_epoch)
 
     def key(self, number: int) -> bytes | None:
         return None
@@ -174,7 +174,7 @@ class Appender(Client):
             assert not lost, f"{self.name}: lost {sorted(lost)[:10]}"
 
 
-class Forgetting(Appender):
+class Expiring(Appender):
     """An appender whose topic has a short retention."""
 
     def check(self, wire: Wire) -> None:
@@ -223,19 +223,19 @@ class Churn(Client):
         # Use the current time, or retention would delete the record.
         batch = build_batch([(None, value, int(time.time() * 1000), ())])
         if wire.produce_batch(topic, batch).error_code is not ErrorCode.NONE:
-            self.failure = f"{topic} is not served right after its creation was answered"
+            self.failure = f"{topic} is not served right after its creation was acknowledged"
             return False
         if self.count % 4 == 0:
             self.kept[topic] = value
             return True
         request = DeleteTopicsRequest(topics=(DeleteTopicState(name=topic),), timeout_ms=10_000)
-        code = wire.ask(ApiKey.DELETE_TOPICS, 6, request).responses[0].error_code
+        code = wire.request(ApiKey.DELETE_TOPICS, 6, request).responses[0].error_code
         assert code is ErrorCode.NONE, code
         self.deleted.add(topic)
         return True
 
     def check(self, wire: Wire) -> None:
-        served = {topic.name for topic in wire.ask(ApiKey.METADATA, 9, MetadataRequest(topics=None)).topics}
+        served = {topic.name for topic in wire.request(ApiKey.METADATA, 9, MetadataRequest(topics=None)).topics}
         assert not served & self.deleted, "a topic came back"
         for topic, value in self.kept.items():
             assert wire.values(topic) == [value]
@@ -251,7 +251,7 @@ class Committer(Client):
 
     def prepare(self, wire: Wire) -> None:
         wire.create("committed")
-        wire.ask(ApiKey.FIND_COORDINATOR, 4, FindCoordinatorRequest(coordinator_keys=(self.name,)))
+        wire.request(ApiKey.FIND_COORDINATOR, 4, FindCoordinatorRequest(coordinator_keys=(self.name,)))
 
     def step(self, wire: Wire) -> bool:
         self.sent += 1
@@ -259,7 +259,7 @@ class Committer(Client):
         request = OffsetCommitRequest(
             group_id=self.name, topics=(OffsetCommitRequestTopic(name="committed", partitions=(wanted,)),)
         )
-        code = wire.ask(ApiKey.OFFSET_COMMIT, 8, request).topics[0].partitions[0].error_code
+        code = wire.request(ApiKey.OFFSET_COMMIT, 8, request).topics[0].partitions[0].error_code
         if code is ErrorCode.NONE:
             self.acknowledged = self.sent
         elif code not in AGAIN:
@@ -269,7 +269,7 @@ class Committer(Client):
     def check(self, wire: Wire) -> None:
         request = OffsetFetchRequest(groups=(OffsetFetchRequestGroup(group_id=self.name, topics=None),))
         deadline_s = time.monotonic() + 10
-        while (group := wire.ask(ApiKey.OFFSET_FETCH, 8, request).groups[0]).error_code in AGAIN:
+        while (group := wire.request(ApiKey.OFFSET_FETCH, 8, request).groups[0]).error_code in AGAIN:
             assert time.monotonic() < deadline_s
             time.sleep(0.01)
         found = group.topics[0].partitions[0].committed_offset if group.topics else -1
@@ -293,7 +293,7 @@ def clients(broker: BrokerProcess) -> list[Client]:
         *(Appender(broker, f"plain-{codec}", codec=codec, **rolling) for codec in CODECS),
         *(Appender(broker, f"idempotent-{codec}", codec=codec, idempotent=True, **rolling) for codec in CODECS),
         Appender(broker, "flushed", idempotent=True, flush_messages="1"),
-        Forgetting(broker, "forgetting", segment_ms="100", retention_bytes="20000", file_delete_delay_ms="0"),
+        Expiring(broker, "forgetting", segment_ms="100", retention_bytes="20000", file_delete_delay_ms="0"),
         Compacted(
             broker,
             "compacted",

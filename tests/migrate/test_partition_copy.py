@@ -100,7 +100,7 @@ def response(records: bytes, end: int = 100, start: int = 0, aborted: Any = ()) 
 
 
 def step(copy: PartitionCopy, data: PartitionData, now_s: float = 0) -> Append | None:
-    if append := copy.on_fetched(data, had_room=True, now_s=now_s):
+    if append := copy.on_fetched(data, had_capacity=True, now_s=now_s):
         copy.on_stored(append)
         copy.on_appended(append)
     return append
@@ -135,10 +135,10 @@ def test_batches_out_of_order_are_corrupt() -> None:
 def test_a_source_without_a_further_batch(records: bytes, may_end_in_gap: bool, expected: object) -> None:
     copy = resumed(4, may_end_in_gap=may_end_in_gap)
     for _ in range(2 * STALLED_FETCHES):
-        assert copy.on_fetched(response(records, 9), had_room=False, now_s=0) is None
+        assert copy.on_fetched(response(records, 9), had_capacity=False, now_s=0) is None
     for _ in range(STALLED_FETCHES):
         step(copy, response(records, 9))
-    assert (copy.end, bool(copy.error), bool(copy.trouble)) == expected
+    assert (copy.end, bool(copy.error), bool(copy.retriable_error)) == expected
 
 
 @pytest.mark.parametrize(("found", "stops"), [((3, 20), False), ((3, 19), True), ((2, 30), True), ((-1, -1), True)])
@@ -189,7 +189,7 @@ def test_tombstones_are_in_doubt_after_a_late_read_of_a_compacted_range(offset: 
 @pytest.mark.parametrize("cluster", ["source", "target"])
 def test_errors_are_retried_or_stop_the_copy(cluster: str, code: str, stops: bool) -> None:
     (copy := resumed()).on_error(cluster, ErrorCode[code], None, 0)
-    assert (bool(copy.error), code in str(copy.error or copy.trouble)) == (stops, True)
+    assert (bool(copy.error), code in str(copy.error or copy.retriable_error)) == (stops, True)
 
 
 def test_group_offsets_are_capped_and_have_no_epoch() -> None:

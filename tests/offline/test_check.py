@@ -46,10 +46,10 @@ def test_an_intact_partition_has_no_findings(partition: Path) -> None:
 
 
 def test_a_missing_segment_is_corruption_unless_the_cleaner_removed_the_offsets(partition: Path) -> None:
-    behind = partition / "00000000000000000008.log"
-    behind.write_bytes(batch(8))
+    after = partition / "00000000000000000008.log"
+    after.write_bytes(batch(8))
     (found,) = (f for f in findings(partition.parent) if f.severity is Severity.DAMAGE)
-    assert found.path == behind
+    assert found.path == after
     assert found.message == "starts at 8, but the segment before it ends at 5: a segment is missing"
     (partition.parent / "cleaner-offset-checkpoint").write_text("0\n1\nclicks 0 8\n")
     assert not [f for f in findings(partition.parent) if f.severity is Severity.DAMAGE]
@@ -77,8 +77,8 @@ def test_a_flipped_bit_in_the_middle_is_reported_with_its_position(partition: Pa
     second = len(batch(0))
     data[second + 70] ^= 1
     log.write_bytes(data)
-    damage = [f for f in findings(partition) if f.severity is Severity.DAMAGE]
-    (found,) = damage
+    corruption = [f for f in findings(partition) if f.severity is Severity.DAMAGE]
+    (found,) = corruption
     assert found.position == second
     assert f"next intact batch is at byte {second + len(batch(2))}" in found.message
     stops = [item for item in walk(log) if isinstance(item, Stop)]
@@ -99,14 +99,14 @@ def test_an_out_of_order_offset_is_reported_with_its_position(partition: Path) -
         data = bytearray(b"".join(batches))
         data[position : position + 8] = odd.to_bytes(8, "big")
         log.write_bytes(data)
-        damage = [f for f in findings(partition) if f.severity is Severity.DAMAGE]
-        assert [(f.position, f.message) for f in damage] == [(position, text)]
+        corruption = [f for f in findings(partition) if f.severity is Severity.DAMAGE]
+        assert [(f.position, f.message) for f in corruption] == [(position, text)]
 
 
 def test_a_missing_segment_start_and_an_overlap_are_corruption(partition: Path) -> None:
     (partition / "00000000000000000004.log").write_bytes(batch(4))
-    damage = [f for f in findings(partition) if f.severity is Severity.DAMAGE]
-    assert any("reaches to 5" in f.message for f in damage)
+    corruption = [f for f in findings(partition) if f.severity is Severity.DAMAGE]
+    assert any("reaches to 5" in f.message for f in corruption)
 
 
 def test_a_truncated_tail_of_an_inactive_segment_is_corruption(partition: Path) -> None:

@@ -122,14 +122,14 @@ def kept(topic: TopicState) -> tuple[float, ...]:
 @given(st.lists(st.tuples(PROJECTS, st.booleans(), st.integers(0, 6)), min_size=2, max_size=3))
 def test_successive_files_converge_and_lose_nothing_unasked(runs: list[tuple[Declared, bool, int]]) -> None:
     cluster = Observed(acls=set(), users={"bob": "different"})
-    for declared, is_asked, killed_after in runs:
-        before, plan = copy.deepcopy(cluster), plan_changes(declared, cluster, allow_data_loss=is_asked)
+    for declared, needs_identity, killed_after in runs:
+        before, plan = copy.deepcopy(cluster), plan_changes(declared, cluster, allow_data_loss=needs_identity)
         assert cluster == before
         if plan.problems:
             continue
         for change in plan.changes[:killed_after]:
             make(change, declared, cluster)
-        rest = plan_changes(declared, cluster, allow_data_loss=is_asked)
+        rest = plan_changes(declared, cluster, allow_data_loss=needs_identity)
         assert (rest.changes, rest.problems) == (plan.changes[killed_after:], [])
         for change in rest.changes:
             make(change, declared, cluster)
@@ -145,11 +145,13 @@ def test_successive_files_converge_and_lose_nothing_unasked(runs: list[tuple[Dec
         for name, topic in before.topics.items():
             assert topic.settings.own <= cluster.topics[name].settings.own
             assert name in declared.topics or name in declared.queues or cluster.topics[name] == topic
-            assert is_asked or all(new >= old for old, new in zip(kept(topic), kept(cluster.topics[name]), strict=True))
-        for name, group in () if is_asked else before.groups.items():
+            assert needs_identity or all(
+                new >= old for old, new in zip(kept(topic), kept(cluster.topics[name]), strict=True)
+            )
+        for name, group in () if needs_identity else before.groups.items():
             key = queues.GROUP_OPTIONS["max_attempts"]
             assert int(cluster.groups[name].values[key]) >= int(group.values[key])
-        for name, config in () if is_asked else before.connectors.items():
+        for name, config in () if needs_identity else before.connectors.items():
             assert cluster.connectors[name].get("slot.name") == config.get("slot.name")
 
 

@@ -94,19 +94,19 @@ def test_kio_reads_what_we_build(records: Sequence[NewRecord], base_offset: int)
 @given(
     records=RECORDS,
     compression=st.sampled_from(CODECS),
-    damage=st.lists(st.tuples(st.integers(0, 2**16), st.integers(0, 255)), max_size=4),
+    corruption=st.lists(st.tuples(st.integers(0, 2**16), st.integers(0, 255)), max_size=4),
     cut=st.integers(0, 400),
     check_crc=st.booleans(),
 )
 def test_corrupt_bytes_raise_value_error_or_decode(
     records: Sequence[NewRecord],
     compression: str,
-    damage: list[tuple[int, int]],
+    corruption: list[tuple[int, int]],
     cut: int,
     check_crc: bool,
 ) -> None:
     data = bytearray(build_batch(records, compression=compression))
-    for at, byte in damage:
+    for at, byte in corruption:
         data[at % len(data)] = byte
     del data[len(data) - cut :]
     with suppress(ValueError):

@@ -29,7 +29,7 @@ from ottla.broker.groups.classic.core.subscription import encode_assignment, par
 from ottla.errors import ErrorCode
 from tests.kit.groups.consumers import topic_id
 from tests.kit.groups.context import protocols, subscription
-from tests.simulation.broker import GROUPS_AT, INPUT, NEW_RULES, OLD_RULES, OUTPUT, Answer, SimBroker
+from tests.simulation.broker import GROUPS_AT, INPUT, NEW_RULES, OLD_RULES, OUTPUT, PendingResponse, SimBroker
 
 GROUP = "copiers"
 PARTITIONS = 2
@@ -38,9 +38,9 @@ SESSION_TIMEOUT_MS = 10_000
 REBALANCE_TIMEOUT_MS = 30_000
 INPUT_ID = topic_id(INPUT)
 
-Send: TypeAlias = Callable[[SimBroker, object], Answer]
+Send: TypeAlias = Callable[[SimBroker, object], PendingResponse]
 """Executes a request on a broker. The connection identifies the client."""
-Steps: TypeAlias = Generator[Send, Answer, Any]
+Steps: TypeAlias = Generator[Send, PendingResponse, Any]
 
 TO_BE_SENT_AGAIN = {
     ErrorCode.CONCURRENT_TRANSACTIONS,
@@ -68,7 +68,7 @@ class Disconnected(Exception):
     """Thrown into a run whose request or response was lost. The client cannot tell which."""
 
 
-class GivenUp(Exception):
+class Abandoned(Exception):
     """The process exits, as a fenced application does."""
 
 
@@ -153,21 +153,21 @@ class _Life:
         self.added: set[tuple[str, int]] = set()
         """Partitions that the client has explicitly added to the transaction."""
 
-    def _ask(self, send: Send, error_of: Callable[[Any], ErrorCode]) -> Steps:
+    def _request(self, send: Send, error_of: Callable[[Any], ErrorCode]) -> Steps:
         """Send a request, and retry it on retriable errors."""
         while True:
             try:
-                answer = yield send
+                response = yield send
             except Disconnected:
                 continue
-            error = answer.error or error_of(answer.response)
+            error = response.error or error_of(response.response)
             if error not in TO_BE_SENT_AGAIN:
-                return error, answer.response
+                return error, response.response
 
     def start_producer(self) -> Steps:
         timeout_ms = self.client.transaction_timeout_ms
         request = InitProducerIdRequest(transactional_id=self.name, transaction_timeout_ms=timeout_ms)
-        error, response = yield from self._ask(
+        error, response = yield from self._request(
             lambda broker, _: broker.init_producer_id(request), lambda r: r.error_code
         )
         assert error is ErrorCode.NONE, error
@@ -184,9 +184,9 @@ class _Life:
             subscribed_topic_names=(INPUT,),
             topic_partitions=(owned,) if self.owned else (),
         )
-        error, response = yield from self._ask(lambda broker, _: broker.heartbeat(request), lambda r: r.error_code)
+        error, response = yield from self._request(lambda broker, _: broker.heartbeat(request), lambda r: r.error_code)
         if error is ErrorCode.GROUP_ID_NOT_FOUND:
-            raise GivenUp  # the group uses the classic protocol, because all its other members do
+            raise Abandoned  # the group uses the classic protocol, because all its other members do
         if error is not ErrorCode.NONE:
             assert error in (ErrorCode.UNKNOWN_MEMBER_ID, ErrorCode.FENCED_MEMBER_EPOCH), error
             self.member_epoch, self.owned, self._assigned = 0, {}, None
@@ -212,7 +212,7 @@ class _Life:
             errors = {p.error_code for topic in response.topics for p in topic.partitions} | {response.error_code}
             return max(errors)
 
-        error, response = yield from self._ask(lambda broker, _: broker.fetch_offsets(request), error_of)
+        error, response = yield from self._request(lambda broker, _: broker.fetch_offsets(request), error_of)
         assert error is ErrorCode.NONE, error
         for partition in response.topics[0].partitions:
             self.owned[partition.partition_index] = max(partition.committed_offset, 0)
@@ -221,7 +221,7 @@ class _Life:
         """Add a partition to the transaction explicitly, as before KIP-890."""
         if self.client.rules == OLD_RULES and at not in self.added:
             producer = self.producer
-            error, _ = yield from self._ask(
+            error, _ = yield from self._request(
                 lambda broker, _: broker.add_partitions(self.name, producer, [at]), lambda _: ErrorCode.NONE
             )
             self._check(error)
@@ -231,10 +231,10 @@ class _Life:
         yield from self._add((OUTPUT, at))
         sequence = self.sequences.get(at, 0)
 
-        def send(broker: SimBroker, client: object) -> Answer:
+        def send(broker: SimBroker, client: object) -> PendingResponse:
             return broker.produce(client, self.name, self.producer, at, sequence, values, self.client.rules)
 
-        error, _ = yield from self._ask(send, lambda r: r.responses[0].partition_responses[0].error_code)
+        error, _ = yield from self._request(send, lambda r: r.responses[0].partition_responses[0].error_code)
         self._check(error)
         self.sequences[at] = sequence + len(values)
 
@@ -252,7 +252,7 @@ class _Life:
             member_id=self.member_id,
             topics=(TxnOffsetCommitRequestTopic(name=INPUT, partitions=partitions),),
         )
-        error, _ = yield from self._ask(
+        error, _ = yield from self._request(
             lambda broker, _: broker.commit_offsets(request, self.client.rules),
             lambda r: r.topics[0].partitions[0].error_code,
         )
@@ -267,7 +267,7 @@ class _Life:
         )
         if self.client.rules == OLD_RULES and not self.added:
             return  # nothing has begun
-        error, response = yield from self._ask(
+        error, response = yield from self._request(
             lambda broker, _: broker.end(request, self.client.rules), lambda r: r.error_code
         )
         self._check(error)
@@ -280,7 +280,7 @@ class _Life:
         if error in LOST_MEMBERSHIP:
             raise Fenced
         if error in FATAL:
-            raise GivenUp
+            raise Abandoned
         assert error is ErrorCode.NONE, error
 
 
@@ -294,7 +294,7 @@ class _ClassicLife(_Life):
     def heartbeat(self) -> Steps:
         if not self.member_epoch:
             return
-        error, _ = yield from self._ask(
+        error, _ = yield from self._request(
             lambda broker, _: broker.classic_heartbeat(GROUP, self.member_id, self.member_epoch),
             lambda _: ErrorCode.NONE,
         )
@@ -325,7 +325,7 @@ class _ClassicLife(_Life):
             protocol_type="consumer",
             protocols=protocols(range=subscription(INPUT)),
         )
-        error, joined = yield from self._ask(lambda broker, _: broker.join(request), lambda r: r.error_code)
+        error, joined = yield from self._request(lambda broker, _: broker.join(request), lambda r: r.error_code)
         if error is ErrorCode.MEMBER_ID_REQUIRED:
             self.member_id = joined.member_id
         elif error is not ErrorCode.NONE:
@@ -348,7 +348,7 @@ class _ClassicLife(_Life):
                 for at, member in enumerate(members)
             ),
         )
-        error, synced = yield from self._ask(lambda broker, _: broker.sync(request), lambda r: r.error_code)
+        error, synced = yield from self._request(lambda broker, _: broker.sync(request), lambda r: r.error_code)
         if error is ErrorCode.NONE:
             assigned = parse_assignment(synced.assignment)
             assert assigned is not None

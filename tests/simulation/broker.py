@@ -1,7 +1,7 @@
 """A broker without tasks, clocks or listeners: coordinator state machines on the native core and real files.
 
 Each interaction that the runtimes of `ottla.broker` mediate is one call here, and one simulation step. The caller gets
-an `Answer`, which may complete steps later, or never if the broker is killed.
+a `PendingResponse`, which may complete steps later, or never if the broker is killed.
 """
 
 from __future__ import annotations
@@ -48,11 +48,11 @@ NEW_RULES, OLD_RULES = 2, 0
 """A client's transaction.version: it adds partitions by producing to them (KIP-890), or explicitly beforehand."""
 PRODUCE_VERSIONS = {NEW_RULES: 13, OLD_RULES: 11}
 WAIT_SECONDS_MAX = 20.0
-REFUSALS = (ErrorCode.INVALID_PRODUCER_EPOCH, ErrorCode.TRANSACTION_COORDINATOR_FENCED)
+REJECTIONS = (ErrorCode.INVALID_PRODUCER_EPOCH, ErrorCode.TRANSACTION_COORDINATOR_FENCED)
 GROUPS_AT, TRANSACTIONS_AT = (CONSUMER_OFFSETS, 0), (TRANSACTION_STATE, 0)
 
 
-class Answer:
+class PendingResponse:
     """The outcome of a request. Once `is_there`, it has a `response`, or an `error` if none could be built."""
 
     def __init__(self) -> None:
@@ -61,7 +61,7 @@ class Answer:
         self.error = ErrorCode.NONE
 
     def give(self, reply: Reply) -> None:
-        assert not self.is_there, "answered twice"
+        assert not self.is_there, "two responses"
         self.is_there, self.response, self.error = True, reply.response, reply.error
 
 
@@ -71,7 +71,7 @@ class Connection:
     def __init__(self, plane: DataPlane) -> None:
         self.client, server = socket.socketpair()
         self.session_id = plane.open_session(server.detach())
-        self.waiting: tuple[Answer, int] | None = None
+        self.waiting: tuple[PendingResponse, int] | None = None
         """The outcome and version of the request in flight."""
 
     def receive(self) -> None:
@@ -79,8 +79,8 @@ class Connection:
         if self.waiting is not None and select.select([self.client], [], [], 0)[0]:
             size = int.from_bytes(self.client.recv(4, socket.MSG_WAITALL))
             frame = self.client.recv(size, socket.MSG_WAITALL)
-            (answer, version), self.waiting = self.waiting, None
-            answer.give(Reply(0, decode_response_frame(ApiKey.PRODUCE, version, frame).message))
+            (response, version), self.waiting = self.waiting, None
+            response.give(Reply(0, decode_response_frame(ApiKey.PRODUCE, version, frame).message))
 
     def close(self, plane: DataPlane) -> None:
         plane.close_session(self.session_id)
@@ -203,11 +203,11 @@ class SimBroker:
         unique_id = f"id{next(self._member_ids)}"
         return Caller(token=token, api_version=9, client_id="app", client_host="/127.0.0.1", unique_id=unique_id)
 
-    def _ask(self, shard: SimShard[Any], decide: Callable[[Any, int, Instant], Outcome]) -> Answer:
-        answer = Answer()
-        shard.ask(decide, answer.give)
+    def _request(self, shard: SimShard[Any], decide: Callable[[Any, int, Instant], Outcome]) -> PendingResponse:
+        response = PendingResponse()
+        shard.request(decide, response.give)
         self._take_completions()
-        return answer
+        return response
 
     def _spare_producer_id(self, transactional_id: str) -> int | None:
         if not self.transactions.machine.needs_producer_id(transactional_id):
@@ -215,70 +215,70 @@ class SimBroker:
         self._producer_ids += 1
         return self._producer_ids
 
-    def init_producer_id(self, request: InitProducerIdRequest) -> Answer:
+    def init_producer_id(self, request: InitProducerIdRequest) -> PendingResponse:
         spare = self._spare_producer_id(request.transactional_id or "")
-        return self._ask(
+        return self._request(
             self.transactions,
             lambda machine, token, now: machine.init_producer_id(request, token, now, spare_producer_id=spare),
         )
 
-    def end(self, request: EndTxnRequest, rules: int) -> Answer:
+    def end(self, request: EndTxnRequest, rules: int) -> PendingResponse:
         spare = self._spare_producer_id(request.transactional_id)
-        return self._ask(
+        return self._request(
             self.transactions,
             lambda machine, token, now: machine.end(request, token, now, client_version=rules, spare_producer_id=spare),
         )
 
-    def heartbeat(self, request: ConsumerGroupHeartbeatRequest) -> Answer:
-        return self._ask(
+    def heartbeat(self, request: ConsumerGroupHeartbeatRequest) -> PendingResponse:
+        return self._request(
             self.groups, lambda machine, token, now: machine.heartbeats.heartbeat(request, self._caller(token), now)
         )
 
-    def join(self, request: JoinGroupRequest) -> Answer:
-        return self._ask(
+    def join(self, request: JoinGroupRequest) -> PendingResponse:
+        return self._request(
             self.groups, lambda machine, token, now: machine.membership.join(request, self._caller(token), now)
         )
 
-    def sync(self, request: SyncGroupRequest) -> Answer:
-        return self._ask(
+    def sync(self, request: SyncGroupRequest) -> PendingResponse:
+        return self._request(
             self.groups, lambda machine, token, now: machine.membership.sync(request, self._caller(token), now)
         )
 
-    def classic_heartbeat(self, group_id: str, member_id: str, generation_id: int) -> Answer:
-        answer = Answer()
+    def classic_heartbeat(self, group_id: str, member_id: str, generation_id: int) -> PendingResponse:
+        response = PendingResponse()
         error = self.groups.machine.membership.heartbeat(group_id, member_id, None, generation_id, self._clock())
-        answer.give(Reply(0, None, error))
-        return answer
+        response.give(Reply(0, None, error))
+        return response
 
-    def fetch_offsets(self, request: OffsetFetchRequestGroup) -> Answer:
+    def fetch_offsets(self, request: OffsetFetchRequestGroup) -> PendingResponse:
         """Handle OffsetFetch with require_stable."""
-        return self._ask(
+        return self._request(
             self.groups, lambda machine, token, _: machine.offsets.fetch_stable(request, self._caller(token))
         )
 
     def add_partitions(
         self, transactional_id: str, producer: tuple[int, int], partitions: Sequence[tuple[str, int]]
-    ) -> Answer:
+    ) -> PendingResponse:
         """Handle AddPartitionsToTxn or AddOffsetsToTxn from a client that predates KIP-890."""
-        answer = Answer()
+        response = PendingResponse()
 
         def on_added(reply: Reply) -> None:
-            answer.give(Reply(0, None, reply.error or cast(ErrorCode, reply.response)))
+            response.give(Reply(0, None, reply.error or cast(ErrorCode, reply.response)))
 
         self._add_partitions(transactional_id, *producer, partitions, on_added, rules=OLD_RULES)
-        return answer
+        return response
 
-    def commit_offsets(self, request: TxnOffsetCommitRequest, rules: int) -> Answer:
+    def commit_offsets(self, request: TxnOffsetCommitRequest, rules: int) -> PendingResponse:
         """As `ottla.broker.groups.txn_offset_commit_api` does it."""
-        producer_id, epoch, answer = request.producer_id, request.producer_epoch, Answer()
+        producer_id, epoch, response = request.producer_id, request.producer_epoch, PendingResponse()
 
         def commit(guard: int) -> None:
             producer = Producer(producer_id, epoch, guard)
-            self.groups.ask(
+            self.groups.request(
                 lambda machine, token, now: machine.transactional_offsets.commit(
                     request, self._caller(token), producer, now
                 ),
-                answer.give,
+                response.give,
             )
 
         def on_added(reply: Reply) -> None:
@@ -286,20 +286,20 @@ class SimBroker:
             if error is ErrorCode.NONE:
                 commit(guard)
             else:
-                answer.give(Reply(0, None, error))
+                response.give(Reply(0, None, error))
 
         try:
             guard = self._partitions[GROUPS_AT].begin_verification(
                 producer_id, epoch, supports_epoch_bump=rules == NEW_RULES, now_ms=self.now_ms
             )
         except KafkaError as error:
-            answer.give(Reply(0, None, error.code))
-            return answer
+            response.give(Reply(0, None, error.code))
+            return response
         if guard:
             self._add_or_verify(request.transactional_id, producer_id, epoch, [GROUPS_AT], on_added, rules=rules)
         else:
             commit(0)
-        return answer
+        return response
 
     def produce(
         self,
@@ -310,7 +310,7 @@ class SimBroker:
         sequence: int,
         values: Sequence[int],
         rules: int,
-    ) -> Answer:
+    ) -> PendingResponse:
         """Send one batch of a transaction to a partition of the output."""
         connection = self.connections.get(client)
         if connection is None:
@@ -331,11 +331,11 @@ class SimBroker:
         version = PRODUCE_VERSIONS[rules]
         frame = encode_request_frame(ApiKey.PRODUCE, version, request, correlation_id=1)
         connection.client.sendall(len(frame).to_bytes(4) + frame)
-        answer = Answer()
-        connection.waiting = answer, version
+        response = PendingResponse()
+        connection.waiting = response, version
         assert select.select([self.plane.step_fileno()], [], [], WAIT_SECONDS_MAX)[0], "nobody reads"
         self._settle()
-        return answer
+        return response
 
     def disconnect(self, client: object) -> None:
         connection = self.connections.pop(client, None)
@@ -352,7 +352,7 @@ class SimBroker:
         *,
         rules: int,
     ) -> None:
-        self.transactions.ask(
+        self.transactions.request(
             lambda machine, token, now: machine.add_partitions(
                 transactional_id, producer_id, epoch, partitions, token, now, client_version=rules
             ),
@@ -383,8 +383,8 @@ class SimBroker:
 
         def on_added(reply: Reply) -> None:
             found: Any = reply.error or reply.response
-            refused = [(*at, *produce_error(found, version=version)) for at in partitions] if found else []
-            self.plane.verified(session_id, request_id, refused)
+            rejected = [(*at, *produce_error(found, version=version)) for at in partitions] if found else []
+            self.plane.verified(session_id, request_id, rejected)
 
         rules = NEW_RULES if version >= PRODUCE_ADDS_FROM else OLD_RULES
         self._add_or_verify(transactional_id, producer_id, epoch, partitions, on_added, rules=rules)
@@ -411,7 +411,7 @@ class SimBroker:
             else:
                 partition.append_marker(**end._asdict(), wall_ms=self._clock().wall_ms)
         except KafkaError as error:
-            if error.code not in REFUSALS or self._is_open(partition, completion):
+            if error.code not in REJECTIONS or self._is_open(partition, completion):
                 return
         left.discard(at)
         if not left:

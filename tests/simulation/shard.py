@@ -50,7 +50,7 @@ class SimShard(Generic[M]):
                 self._shard.load(to_replay(batch), end_offset=offset, high_watermark=offset)
         self._take(self._shard.finish_loading(self._clock()))
 
-    def ask(self, decide: Callable[[M, int, Instant], Outcome], then: Callable[[Reply], None]) -> None:
+    def request(self, decide: Callable[[M, int, Instant], Outcome], then: Callable[[Reply], None]) -> None:
         """Pass a request to the state machine under a new token."""
         self._last_token += 1
         self._then[self._last_token] = then
@@ -65,7 +65,7 @@ class SimShard(Generic[M]):
     def end_transaction(self, end: TransactionEnd) -> None:
         """Write a marker to the partition. May raise KafkaError."""
         replies: list[Reply] = []
-        self.ask(lambda _, token, __: Outcome(writes=[Write((), (Reply(token),), marker=end)]), replies.append)
+        self.request(lambda _, token, __: Outcome(writes=[Write((), (Reply(token),), marker=end)]), replies.append)
         if replies[0].error is not ErrorCode.NONE:
             raise KafkaError(replies[0].error)
 

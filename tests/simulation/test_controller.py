@@ -13,7 +13,7 @@ from tests.kit.seeds import soak_seeds
 from tests.simulation.controller.world import World
 
 SEEDS = 8
-TROUBLES = 40
+FAULTS = 40
 HEALING_MS = 12_000
 
 
@@ -22,11 +22,11 @@ def live(seed: int, *, elr: bool) -> World:
     world = World(seed, elr=elr)
     world.run(2_000)
     world.create_topics()
-    for _ in range(TROUBLES):
+    for _ in range(FAULTS):
         for _ in range(world.random.randrange(20)):
             world.run(world.random.randint(1, 100))
             world.produce()
-        world.trouble()
+        world.inject_fault()
     world.heal()
     world.run(HEALING_MS)
     world.check_rest()

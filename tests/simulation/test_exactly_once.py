@@ -19,8 +19,8 @@ from hypothesis import strategies as st
 from ottla._protocol.messages.offset_fetch import OffsetFetchRequestGroup, OffsetFetchRequestTopics
 from ottla.errors import ErrorCode
 from tests.kit.seeds import soak_seeds
-from tests.simulation.application import GROUP, PARTITIONS, Application, Client, Disconnected, GivenUp
-from tests.simulation.broker import INPUT, NEW_RULES, OLD_RULES, Answer, SimBroker
+from tests.simulation.application import GROUP, PARTITIONS, Abandoned, Application, Client, Disconnected
+from tests.simulation.broker import INPUT, NEW_RULES, OLD_RULES, PendingResponse, SimBroker
 
 APPLICATIONS = 3
 INPUTS = 12
@@ -37,28 +37,28 @@ class Life:
         self.application = application
         self._steps = application.live()
         self._send = next(self._steps)
-        self._answer: Answer | None = None
-        self._asked_in = -1
+        self._response: PendingResponse | None = None
+        self._requested_in = -1
 
     def step(self, broker: SimBroker, rng: Random, losses: float) -> bool:
         """Deliver the request or its response. Return whether the process continues."""
-        if self._answer is None:
+        if self._response is None:
             if rng.random() < losses:
                 return self._disconnect(broker)
-            self._answer, self._asked_in = self._send(broker, self), broker.lives
-        elif broker.lives > self._asked_in or (self._answer.is_there and rng.random() < losses):
+            self._response, self._requested_in = self._send(broker, self), broker.lives
+        elif broker.lives > self._requested_in or (self._response.is_there and rng.random() < losses):
             return self._disconnect(broker)
-        elif self._answer.is_there:
-            answer, self._answer = self._answer, None
+        elif self._response.is_there:
+            response, self._response = self._response, None
             try:
-                self._send = self._steps.send(answer)
-            except GivenUp:
+                self._send = self._steps.send(response)
+            except Abandoned:
                 return False
         return True
 
     def _disconnect(self, broker: SimBroker) -> bool:
         broker.disconnect(self)
-        self._answer = None
+        self._response = None
         self._send = self._steps.throw(Disconnected())
         return True
 
@@ -67,7 +67,7 @@ class World:
     def __init__(self, directory: Path, seed: int) -> None:
         self.rng = Random(seed)
         self.broker = SimBroker(directory, PARTITIONS)
-        self.asked = dict.fromkeys(range(PARTITIONS), 0)
+        self.requested = dict.fromkeys(range(PARTITIONS), 0)
         """The highest offset that any commit has requested."""
         self.seen = dict.fromkeys(range(PARTITIONS), 0)
         self.positions = dict.fromkeys(range(PARTITIONS), 0)
@@ -89,7 +89,7 @@ class World:
         self.zombies: list[Life] = []
 
     def on_commit(self, at: int, end: int) -> None:
-        self.asked[at] = max(self.asked[at], end)
+        self.requested[at] = max(self.requested[at], end)
 
     def happen(self, losses: float) -> None:
         """One ordinary event."""
@@ -142,11 +142,11 @@ class World:
         for at in range(PARTITIONS):
             copied = self.broker.read_committed(at)
             assert copied == list(range(len(copied))), f"partition {at}"
-            assert self.seen[at] <= len(copied) <= self.asked[at]
+            assert self.seen[at] <= len(copied) <= self.requested[at]
             self.seen[at] = len(copied)
         positions = self.committed_offsets()
         for at, position in positions.items():
-            assert self.positions[at] <= position <= self.asked[at]
+            assert self.positions[at] <= position <= self.requested[at]
         self.positions = positions
         members = self.broker.groups.machine.describe_consumers(GROUP).members
         owned = [p for member in members for topic in member.assignment.topic_partitions for p in topic.partitions]

@@ -60,7 +60,7 @@ class Story:
             broker.crash()
         self.world.run(2 * SESSION_MS)
 
-    def forget(self, broker: Broker) -> None:
+    def lose_log(self, broker: Broker) -> None:
         """Crash a host, which loses the tails of its logs."""
         broker.crash()
         for log in broker.replicas.values():
@@ -88,13 +88,13 @@ def a_replica_joins_and_the_leader_does_not_hear_of_it() -> None:
 def a_copy_of_a_proposal_comes_late() -> None:
     story = Story()
     one, two, three = story.ids
-    ask = story.world.ask_controller
+    send = story.world.call_controller
 
-    def listen(broker: Broker, request: Any, on_answer: Callable[[Any], None]) -> None:
+    def listen(broker: Broker, request: Any, on_response: Callable[[Any], None]) -> None:
         story.sent += [request] * isinstance(request, AlterPartitionRequest)
-        ask(broker, request, on_answer)
+        send(broker, request, on_response)
 
-    story.world.ask_controller = listen  # type: ignore[method-assign]
+    story.world.call_controller = listen  # type: ignore[method-assign]
     story.cut((three, one))
     story.until(one, two)
     story.sent.clear()
@@ -115,7 +115,7 @@ def a_replica_that_was_in_sync_comes_back_without_its_log() -> None:
     story.until(one, two)
     story.cut((one, 0))  # replica three catches up, but the leader cannot report that to the controller
     story.world.run(LAG_MAX_MS // 2)
-    story.forget(story.third)
+    story.lose_log(story.third)
     story.cut((one, 0), (three, one), (0, one))
     story.third.start()
     story.world.run(SESSION_MS // 2)
@@ -127,7 +127,7 @@ def a_replica_that_was_in_sync_comes_back_without_its_log() -> None:
 def an_eligible_replica_loses_its_log() -> None:
     story = Story()
     story.lose(story.second)
-    story.forget(story.third)
+    story.lose_log(story.third)
     story.world.run(2 * SESSION_MS)
     assert story.partition.eligible_leader_replicas == (story.third.node,)
     story.cut((story.third.node, story.leader.node))
@@ -138,12 +138,12 @@ def an_eligible_replica_loses_its_log() -> None:
 
 def a_leader_comes_back_at_once_without_its_log() -> None:
     story = Story()
-    story.forget(story.leader)
+    story.lose_log(story.leader)
     story.leader.start()
     story.world.run(SESSION_MS)
 
 
-def forget_joiners(monkeypatch: pytest.MonkeyPatch) -> None:
+def ignore_joiners(monkeypatch: pytest.MonkeyPatch) -> None:
     advance = Replica.advance
 
     def without_proposed(self: Replica) -> None:
@@ -154,7 +154,7 @@ def forget_joiners(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Replica, "advance", without_proposed)
 
 
-def forget_partition_epochs(monkeypatch: pytest.MonkeyPatch) -> None:
+def ignore_partition_epochs(monkeypatch: pytest.MonkeyPatch) -> None:
     fault = IsrControl._validate
     monkeypatch.setattr(
         IsrControl,
@@ -165,29 +165,29 @@ def forget_partition_epochs(monkeypatch: pytest.MonkeyPatch) -> None:
     )
 
 
-def forget_broker_epochs(monkeypatch: pytest.MonkeyPatch) -> None:
+def ignore_broker_epochs(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(IsrControl, "_may_be_in_sync", lambda self, seen: self._cluster.is_live(seen.broker_id))
 
 
-def forget_crashes(monkeypatch: pytest.MonkeyPatch) -> None:
+def ignore_crashes(monkeypatch: pytest.MonkeyPatch) -> None:
     restarted = PartitionControl.on_broker_restarted
     monkeypatch.setattr(
         PartitionControl, "on_broker_restarted", lambda self, node, *, was_clean: restarted(self, node, was_clean=True)
     )
 
 
-def forget_the_start(monkeypatch: pytest.MonkeyPatch) -> None:
+def ignore_the_startup(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Broker, "knows_its_start", lambda self, registered: True)
 
 
 @pytest.mark.parametrize(
     ("story", "mistake"),
     [
-        (a_replica_joins_and_the_leader_does_not_hear_of_it, forget_joiners),
-        (a_copy_of_a_proposal_comes_late, forget_partition_epochs),
-        (a_replica_that_was_in_sync_comes_back_without_its_log, forget_broker_epochs),
-        (an_eligible_replica_loses_its_log, forget_crashes),
-        (a_leader_comes_back_at_once_without_its_log, forget_the_start),
+        (a_replica_joins_and_the_leader_does_not_hear_of_it, ignore_joiners),
+        (a_copy_of_a_proposal_comes_late, ignore_partition_epochs),
+        (a_replica_that_was_in_sync_comes_back_without_its_log, ignore_broker_epochs),
+        (an_eligible_replica_loses_its_log, ignore_crashes),
+        (a_leader_comes_back_at_once_without_its_log, ignore_the_startup),
     ],
 )
 def test_a_disabled_rule_is_detected(

@@ -50,7 +50,7 @@ class World:
         """Deliveries whose count may have been lost with a leader."""
         self.said: dict[int, dict[int, AcknowledgeType]] = {}
         """Final acknowledgements, by the write that their response waits for."""
-        self.asked: set[int] = set()
+        self.requested: set[int] = set()
         self.done: set[int] = set()
         """Records whose final acknowledgement was confirmed to a member."""
         self.lead()
@@ -110,7 +110,7 @@ class World:
                 del self.held[at]
             if kind in FINAL and number is not None:
                 self.said.setdefault(number, {})[at] = kind
-                self.asked.add(at)
+                self.requested.add(at)
 
     # Leader actions
 
@@ -120,20 +120,20 @@ class World:
             self.in_flight = write
             self.late.append((self.epoch, write))
 
-    def arrive(self, *, answer_is_lost: bool = False) -> None:
+    def arrive(self, *, response_is_lost: bool = False) -> None:
         """A write reaches the coordinator, maybe after its leader has died."""
         if not self.late:
             return
         epoch, write = self.late.pop(0)
-        answer = self.states.write(
+        response = self.states.write(
             *((b.first_offset, b.last_offset, b.state, b.delivery_count) for b in write.batches),
             start_offset=write.start_offset,
             leader_epoch=epoch,
             complete=write.delivery_complete_count,
         )
-        assert answer.error_code is (ErrorCode.NONE if epoch == self.epoch else ErrorCode.FENCED_LEADER_EPOCH)
+        assert response.error_code is (ErrorCode.NONE if epoch == self.epoch else ErrorCode.FENCED_LEADER_EPOCH)
         if epoch == self.epoch and write is self.in_flight:
-            self.settle(is_kept=not answer_is_lost)
+            self.settle(is_kept=not response_is_lost)
 
     def settle(self, *, is_kept: bool) -> None:
         assert self.in_flight is not None
@@ -179,7 +179,7 @@ class World:
                 self.leader.release(member)
                 self.held = {at: holder for at, holder in self.held.items() if holder != member}
             case 3:
-                self.arrive(answer_is_lost=True)
+                self.arrive(response_is_lost=True)
             case 4 if self.in_flight is not None and self.late:  # the state write in flight never arrives
                 self.late.pop()
                 self.settle(is_kept=False)
@@ -218,5 +218,5 @@ def simulate(seed: int) -> None:
             break
     assert world.leader.start_offset == world.end_offset, "somebody waits for ever"
     limit = SETTINGS.delivery_count_limit
-    lost = [at for at in range(world.end_offset) if at not in world.asked and world.delivered[at] < limit]
+    lost = [at for at in range(world.end_offset) if at not in world.requested and world.delivered[at] < limit]
     assert not lost

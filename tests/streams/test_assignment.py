@@ -147,10 +147,10 @@ def test_rekeyed_streams_are_copartitioned_in_a_cogroup() -> None:
     assert own_topics(laid_out(builder, one=1, two=5, three=3)) == [3, 3]
 
 
-@pytest.mark.parametrize("behind", ["suppress", "cogroup"])
-def test_a_join_after_any_table_checks_the_partitions(behind: str) -> None:
+@pytest.mark.parametrize("downstream", ["suppress", "cogroup"])
+def test_a_join_after_any_table_checks_the_partitions(downstream: str) -> None:
     builder = StreamsBuilder()
-    if behind == "suppress":
+    if downstream == "suppress":
         table = builder.table("in").suppress(Suppressed.until_time_limit(10))
     else:
         table = builder.stream("in").group_by_key().cogroup(max).aggregate(str)

@@ -117,7 +117,7 @@ def test_a_query_with_a_position_bound_never_returns_an_older_result(lab: Lab) -
     def instance() -> Streams:
         return Streams(counting(keys), config | {"application.server": f"127.0.0.1:{free_port()}"})
 
-    def ask(streams: Streams, offset: int) -> str:
+    def query(streams: Streams, offset: int) -> str:
         try:
             return str(
                 streams.query("counts", KeyQuery(key="a", position_bound={TopicPartition(keys, 0): offset}))[0][1].value
@@ -127,7 +127,7 @@ def test_a_query_with_a_position_bound_never_returns_an_older_result(lab: Lab) -
 
     lab.write(keys, ("a", "1"))
     with instance() as one, instance() as two:
-        until(lambda: ask(one, 0) == ask(two, 0) == "1")
-        until(lambda: all("not up to the bound" in ask(each, 1) for each in (one, two)))
+        until(lambda: query(one, 0) == query(two, 0) == "1")
+        until(lambda: all("not up to the bound" in query(each, 1) for each in (one, two)))
         lab.write(keys, ("a", "1"))
-        until(lambda: ask(one, 1) == ask(two, 1) == "2")
+        until(lambda: query(one, 1) == query(two, 1) == "2")

@@ -135,7 +135,7 @@ def test_a_store_must_be_connected() -> None:
 
 def test_invalid_definitions_are_rejected_by_name() -> None:
     topology = relaying()
-    for refused, message in [
+    for rejected, message in [
         (lambda: topology.add_source("in", "B"), "another node in"),
         (lambda: topology.add_source("again", "A"), "topic A is read by another source"),
         (lambda: topology.add_source("all", pattern="A|B"), r"pattern A\|B matches topic A"),
@@ -145,7 +145,7 @@ def test_invalid_definitions_are_rejected_by_name() -> None:
         (lambda: topology.connect_processor_and_state_stores("relay", "s"), "no store s yet"),
     ]:
         with pytest.raises(TopologyError, match=message):
-            refused()
+            rejected()
     with TopologyTestDriver(topology) as driver, pytest.raises(UnknownTopicError, match="topic X is not an input"):
         driver.create_input_topic("X", serdes.STRING, serdes.STRING).pipe_input("k", "v")
 

@@ -257,11 +257,11 @@ def test_mismatched_or_missing_topics_are_reported(lab: Lab) -> None:
     two, three = lab.topic("two", 2), lab.topic("three", 3)
     builder = StreamsBuilder()
     builder.stream(two).join(builder.table(three), lambda one, other: one).to(two)
-    with pytest.raises(StreamsError, match=r"has 2, .*has 3|has 3, .*has 2") as refused:
+    with pytest.raises(StreamsError, match=r"has 2, .*has 3|has 3, .*has 2") as rejected:
         with Streams(builder.build(), lab.config()) as streams:
             streams.wait(timeout_s=TIMEOUT_S)
-    assert isinstance(refused.value.__cause__, TopologyError)
-    assert refused.value.node == "KSTREAM-SOURCE-0000000000"
+    assert isinstance(rejected.value.__cause__, TopologyError)
+    assert rejected.value.node == "KSTREAM-SOURCE-0000000000"
     builder = StreamsBuilder()
     builder.stream("nowhere").to(two)
     topology = builder.build()
@@ -364,13 +364,13 @@ def test_listeners_may_query_and_close(lab: Lab) -> None:
     lab.write(lines, "a b c d")
     with Streams(word_count(lines, counts), lab.config()):
         lab.totals(counts, dict.fromkeys("abcd", 1))
-    answers: list[object] = []
+    responses: list[object] = []
 
     def listener(news: object, *_: object) -> None:
         try:
-            answers.append(contents(streams))
+            responses.append(contents(streams))
         except StreamsError as error:
-            answers.append(error)
+            responses.append(error)
         else:
             streams.close()
 
@@ -378,7 +378,7 @@ def test_listeners_may_query_and_close(lab: Lab) -> None:
     streams = Streams(word_count(lines, counts), config, state_listener=listener, restore_listener=listener)
     with streams:
         streams.wait("NOT_RUNNING", timeout_s=TIMEOUT_S)
-    assert dict.fromkeys("abcd", 1) in answers
+    assert dict.fromkeys("abcd", 1) in responses
 
 
 def test_http_serves_windows_and_versions(lab: Lab) -> None:

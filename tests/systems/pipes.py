@@ -117,8 +117,8 @@ class Pipe:
         """Create or change a connector. A worker whose heartbeat is late responds with 409 for a while."""
 
         def is_taken() -> bool:
-            status, _, answer = self.worker.rest.ask("PUT", f"/connectors/{name}/config", texts(settings))
-            assert status in (200, 201, 409), answer
+            status, _, response = self.worker.rest.request("PUT", f"/connectors/{name}/config", texts(settings))
+            assert status in (200, 201, 409), response
             return bool(status != 409)
 
         wait_until(is_taken, lambda: "the worker is not in its group")

@@ -23,12 +23,12 @@ class HttpServer(Server):
     def url(self) -> str:
         return f"http://127.0.0.1:{self.port}"
 
-    def ask(self, method: str, path: str, **options: Any) -> httpx.Response:
+    def request(self, method: str, path: str, **options: Any) -> httpx.Response:
         return httpx.request(method, self.url + path, timeout=60, verify=False, **options)
 
     def is_ready(self) -> bool:
         try:
-            return self.ask("GET", self.health).is_success
+            return self.request("GET", self.health).is_success
         except httpx.TransportError:
             return False
 
@@ -46,7 +46,7 @@ class Hdfs(HttpServer):
     def is_ready(self) -> bool:
         if not super().is_ready():
             return False
-        beans = self.ask("GET", "/jmx?qry=Hadoop:service=NameNode,name=FSNamesystemState").json()["beans"]
+        beans = self.request("GET", "/jmx?qry=Hadoop:service=NameNode,name=FSNamesystemState").json()["beans"]
         return any(bean["FSState"] == "Operational" and bean["NumLiveDataNodes"] for bean in beans)
 
     def files(self, directory: str) -> dict[str, bytes]:
@@ -90,7 +90,7 @@ class Prometheus(HttpServer):
         self.settings = {"connector.class": "PrometheusSink", "url": f"{self.url}/api/v1/write"}
 
     def values(self, selector: str) -> list[float]:
-        found = self.ask("GET", "/api/v1/query", params={"query": f"{selector}[1d]"}).json()["data"]["result"]
+        found = self.request("GET", "/api/v1/query", params={"query": f"{selector}[1d]"}).json()["data"]["result"]
         return [float(value) for series in found for _, value in series["values"]]
 
 

@@ -81,7 +81,7 @@ def test_tasks_move_from_java_workers_and_back(tmp_path: Path, exactly_once: str
         with source.open("a") as file:
             file.write("\r\n".join(new[:50]) + "\r" + "\n".join(new[50:]) + "\n")
         wait_until(lambda: len(lines_of(target)) >= len(lines), lambda: len(lines_of(target)))
-        wait_until(lambda: worker.ask("GET", "/connectors/idle/status")["connector"]["state"] == "PAUSED", str)
+        wait_until(lambda: worker.request("GET", "/connectors/idle/status")["connector"]["state"] == "PAUSED", str)
 
     with BrokerProcess(tmp_path / "broker") as broker:
         settings = java.COMMON | {"bootstrap.servers": broker.bootstrap_servers, "group.id": "connect"}
@@ -96,7 +96,7 @@ def test_tasks_move_from_java_workers_and_back(tmp_path: Path, exactly_once: str
         worker.command = [*JAVA, "-cp", classpath("kafka"), *worker.command[-2:]]
         with java.running(worker):
             worker.put("idle", java.sink(tmp_path / "idle.txt", "nothing"))
-            worker.ask("PUT", "/connectors/idle/pause")
+            worker.request("PUT", "/connectors/idle/pause")
             worker.put("in", java.source(source, "lines"))
             worker.put("out", java.sink(target, "lines"))
             flows("line")  # ASCII: see findings/kafka-file-source-counts-characters.sh

@@ -186,5 +186,5 @@ def test_through_kills(tmp_path: Path, server: Cassandra) -> None:
     with Pipe(tmp_path, "db.shop.t", source=settings) as pipe:
         pipe.through_kills(write, lambda: len(pipe.records) >= len(ids), server)
         pipe.until(lambda: len(list(settings["cdc_raw_directory"].glob("*.idx"))) <= 1)
-    told = [key["id"] for key, _ in pipe.records]
-    assert sorted(told[:10]) + told[10:] == ids
+    changes = [key["id"] for key, _ in pipe.records]
+    assert sorted(changes[:10]) + changes[10:] == ids

@@ -64,7 +64,7 @@ def only(*kinds: type) -> Any:
     return pytest.mark.parametrize("shop", kinds, indirect=True)
 
 
-def told(source: Source, count: int, table: str | None = None) -> list[tuple[Any, ...]]:
+def read_changes(source: Source, count: int, table: str | None = None) -> list[tuple[Any, ...]]:
     """Return the table, the operation and the row's values of at least `count` changes."""
     found: list[tuple[Any, ...]] = []
     while len(found) < count:
@@ -89,15 +89,15 @@ def test_incremental_snapshots_by_signal(shop: Shop) -> None:
         for condition in ("no_such_column", statements, "id % 8 > 0"):
             conditions = [{"data-collection": name, "filter": condition}]
             shop.signal("execute-snapshot", data_collections=[name], additional_conditions=conditions)
-        found = told(source, 2, "t")
+        found = read_changes(source, 2, "t")
     stopped(shop)
     shop.run("UPDATE t SET n = 1 WHERE id = 3")
     with source:
-        found += told(source, 5, "t")
+        found += read_changes(source, 5, "t")
         shop.signal("pause-snapshot")
         shop.signal("execute-snapshot", data_collections=[name])
         shop.run("DELETE FROM t WHERE id > 0")
-        assert [change[1] for change in told(source, 7, "t")] == ["d"] * 7
+        assert [change[1] for change in read_changes(source, 7, "t")] == ["d"] * 7
         shop.signal("resume-snapshot")
         (last,) = (v for v in source.values(2) if v and v["source"]["table"] == "t")
     assert found == [("t", "u" if n == 3 else "r", n, int(n == 3)) for n in range(1, 8)]
@@ -113,7 +113,9 @@ def test_a_snapshot_that_is_stopped_and_one_without_a_key(shop: Shop) -> None:
         shop.signal("execute-snapshot", data_collections=["public.t", "public.u"])
         shop.signal("stop-snapshot", data_collections=["public.t"])
         shop.signal("resume-snapshot")
-        assert [change for change in told(source, 9) if change[0] != "signals"] == [("u", "r", n) for n in range(1, 6)]
+        assert [change for change in read_changes(source, 9) if change[0] != "signals"] == [
+            ("u", "r", n) for n in range(1, 6)
+        ]
 
 
 @only(MySql)
@@ -127,7 +129,7 @@ def test_a_signal_that_fails_is_read_again(shop: Shop) -> None:
         with pytest.raises(ConnectError, match="is lost"):
             source.records(9)
     with source:
-        while ("t", "r", 1, 1) not in told(source, 1, "t"):
+        while ("t", "r", 1, 1) not in read_changes(source, 1, "t"):
             pass
 
 
@@ -135,13 +137,13 @@ def test_a_table_that_is_added_to_the_list_is_read(shop: Shop, caplog: pytest.Lo
     shop.run("CREATE TABLE a (id INT PRIMARY KEY); INSERT INTO a VALUES (7); INSERT INTO t VALUES (1, 1)")
     source = shop.source(table_include_list=f"{shop.schema}.t,{shop.schema}.typo")
     with source:
-        assert told(source, 1) == [("t", "r", 1, 1)]
+        assert read_changes(source, 1) == [("t", "r", 1, 1)]
     assert f"{shop.schema}.typo in table.include.list matches no" in caplog.text
     source.settings["table_include_list"] += f",{shop.schema}.a"
     for expected in (("a", "r", 7), ("a", "c", 8)):
         stopped(shop)
         with source:
-            assert told(source, 1) == [expected]
+            assert read_changes(source, 1) == [expected]
         shop.run("INSERT INTO a SELECT max(id) + 1 FROM a")
 
 
@@ -150,10 +152,10 @@ def test_tables_that_change_before_the_snapshot_reads_them(shop: Shop) -> None:
     for name in "uvw":
         shop.run(f"CREATE TABLE {name} (id INT PRIMARY KEY, n INT); INSERT INTO {name} VALUES (1, 1)")
     with shop.source(max_batch_size=1, incremental_snapshot_chunk_size=1) as source:
-        found = told(source, 1)
+        found = read_changes(source, 1)
         retype = "ALTER n TYPE" if isinstance(shop.server, PostgreSql) else "MODIFY n"
         shop.run(f"ALTER TABLE u {retype} BIGINT; ALTER TABLE v RENAME TO a; DROP TABLE w")
-        found += told(source, 6)
+        found += read_changes(source, 6)
     assert sorted(found) == [("a", "r", 1, 1), *(("t", "r", n, n) for n in range(1, 6)), ("u", "r", 1, 1)]
 
 
@@ -193,7 +195,7 @@ def test_a_takeover_repeats_nothing(shop: Shop, tmp_path: Path, has_streamed: bo
     source = shop.source()
     source.context.on_offsets([(partition, offset)])
     with source:
-        assert told(source, 1) == [("t", "c", 5, 5)]
+        assert read_changes(source, 1) == [("t", "c", 5, 5)]
 
 
 @only(PostgreSql)
@@ -202,14 +204,14 @@ def test_tables_without_a_key_stay_writable(shop: Shop) -> None:
     with shop.source() as source:
         shop.run("INSERT INTO log VALUES (1); UPDATE log SET n = 2; DELETE FROM log")
         shop.run("CREATE TABLE later (id INT PRIMARY KEY); INSERT INTO later VALUES (1)")
-        assert told(source, 2) == [("log", "c", 1), ("later", "r", 1)]
+        assert read_changes(source, 2) == [("log", "c", 1), ("later", "r", 1)]
 
 
 @only(PostgreSql)
 def test_a_null_from_before_not_null_is_kept(shop: Shop) -> None:
     with shop.source() as source:
         shop.run("INSERT INTO t VALUES (1, NULL); UPDATE t SET n = 1; ALTER TABLE t ALTER n SET NOT NULL")
-        assert told(source, 2) == [("t", "c", 1, None), ("t", "u", 1, 1)]
+        assert read_changes(source, 2) == [("t", "c", 1, None), ("t", "u", 1, 1)]
 
 
 @only(MariaDb)
@@ -218,9 +220,9 @@ def test_hidden_columns_and_history_rows_stay_hidden(shop: Shop, metadata: str) 
     shop.run(f"SET GLOBAL binlog_row_metadata = {metadata}, GLOBAL log_bin_compress = ON")
     shop.run("CREATE TABLE v (id INT PRIMARY KEY, b TEXT, UNIQUE (b)) WITH SYSTEM VERSIONING; INSERT v VALUES (1, 'a')")
     with shop.source() as source:
-        found = told(source, 1)
+        found = read_changes(source, 1)
         shop.run("UPDATE v SET b = REPEAT('b', 900); DELETE FROM v; DELETE HISTORY FROM v; INSERT v VALUES (2, 'c')")
-        found += told(source, 3)
+        found += read_changes(source, 3)
     assert found == [("v", "r", 1, "a"), ("v", "u", 1, "b" * 900), ("v", "d", 1, "b" * 900), ("v", "c", 2, "c")]
 
 
@@ -231,7 +233,7 @@ def test_vectors_partial_json_and_large_rows(shop: Shop) -> None:
     with shop.source(table_exclude_list="shop.t") as source:
         shop.run("ALTER TABLE t ADD v VECTOR(1); INSERT t VALUES (1, 1, STRING_TO_VECTOR('[1]'))")
         shop.run(f"INSERT v VALUES (1, NULL, 'é', REPEAT('é', 9000000), '1', '{json.dumps(document)}')")
-        assert told(source, 1)[0][3:6] == (None, "é", "é" * 9_000_000)
+        assert read_changes(source, 1)[0][3:6] == (None, "é", "é" * 9_000_000)
         shop.run("SET binlog_row_value_options = PARTIAL_JSON")
         shop.run("""UPDATE v SET b = '', j = JSON_REMOVE(JSON_SET(j, '$."a b"[last]', 'y', '$.c.d', 1), '$.c.e')""")
-        assert told(source, 1)[0][6:] == ("1", '{"c":{"d":1},"a b":[1,2.5,"y"]}')
+        assert read_changes(source, 1)[0][6:] == ("1", '{"c":{"d":1},"a b":[1,2.5,"y"]}')

@@ -136,7 +136,7 @@ class SeaweedFs(HttpServer):
 
     def create_table_bucket(self) -> None:
         headers = {"X-Amz-Target": "S3Tables.CreateTableBucket", "Content-Type": "application/x-amz-json-1.1"}
-        self.ask("POST", "/", content=b'{"name": "lake"}', headers=headers).raise_for_status()
+        self.request("POST", "/", content=b'{"name": "lake"}', headers=headers).raise_for_status()
 
 
 def sync_through_kills(servers: str, options: list[str], environment: dict[str, str], offset: Any) -> dict[bytes, int]:

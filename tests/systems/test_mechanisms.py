@@ -214,9 +214,9 @@ def test_a_client_logs_in_produces_and_consumes(site: Site, client: Any, way: st
 
 @pytest.mark.parametrize("way", WAYS)
 def test_acls_hold_for_every_mechanism(site: Site, way: str) -> None:
-    with pytest.raises(KafkaError) as refused:
+    with pytest.raises(KafkaError) as rejected:
         by_ottla(site, way, f"closed-{way}")
-    assert refused.value.code is ErrorCode.TOPIC_AUTHORIZATION_FAILED
+    assert rejected.value.code is ErrorCode.TOPIC_AUTHORIZATION_FAILED
     site.wait_logged(f"denied principal=User:alice .*closed-{way}")
 
 
@@ -237,15 +237,17 @@ def test_kerberos_rejects_replays_and_tickets_for_other_services(site: Site) -> 
             KerberosLogin(service=service, principal="alice", keytab=site.realm.keytab("alice")).begin("localhost")
         )
 
-    def answer(token: bytes) -> ErrorCode:
+    def outcome(token: bytes) -> ErrorCode:
         with Connection(("127.0.0.1", site.sasl_port)) as connection:
             connection.socket = site.authority.context().wrap_socket(connection.socket, server_hostname="localhost")
             connection.call(ApiKey.SASL_HANDSHAKE, 1, SaslHandshakeRequest(mechanism="GSSAPI"))
             return connection.call(ApiKey.SASL_AUTHENTICATE, 2, SaslAuthenticateRequest(auth_bytes=token)).error_code
 
     token = first_token("kafka")
-    assert answer(token) is ErrorCode.NONE
-    assert {answer(bad) for bad in (token, first_token("web"), b"", b"hello")} == {ErrorCode.SASL_AUTHENTICATION_FAILED}
+    assert outcome(token) is ErrorCode.NONE
+    assert {outcome(bad) for bad in (token, first_token("web"), b"", b"hello")} == {
+        ErrorCode.SASL_AUTHENTICATION_FAILED
+    }
     site.wait_logged("authentication_failed .*replay")
 
 

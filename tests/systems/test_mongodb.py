@@ -73,7 +73,7 @@ def test_a_snapshot_continues_across_ids_of_several_types(server: MongoDb, shop:
             assert [json.loads(value["after"])["n"] for value in source.values(1)] == [n]
 
 
-def told(source: Source, count: int) -> list[tuple[Any, ...]]:
+def read_changes(source: Source, count: int) -> list[tuple[Any, ...]]:
     """Return the collection, `source.snapshot` and the document's values of at least `count` changes, but no signal."""
     found: list[tuple[Any, ...]] = []
     while len(found) < count:
@@ -97,19 +97,19 @@ def test_incremental_snapshots_by_signal(server: MongoDb, shop: Any) -> None:
         shop.signals.insert_one({"type": "execute-snapshot", "data": "["})
         for condition in ("{", {"$unknown": 1}, {"_id": {"$oid": "x"}}, '{"_id": {"$ne": 0}}'):
             signal("execute-snapshot", condition)
-        assert told(source, 2) == [("carts", "incremental", 1, 0), ("carts", "incremental", 2, 0)]
+        assert read_changes(source, 2) == [("carts", "incremental", 1, 0), ("carts", "incremental", 2, 0)]
     shop.carts.update_one({"_id": 3}, {"$set": {"n": 1}})
     with source:
-        assert told(source, 4) == [
+        assert read_changes(source, 4) == [
             ("carts", None, 3, 1),
             *(("carts", "incremental", *row) for row in ((3, 1), ("a", 0), ("b", 0))),
         ]
         for kind in ("pause-snapshot", "execute-snapshot"):
             signal(kind)
         shop.carts.insert_one({"_id": -1})
-        assert told(source, 1) == [("carts", None, -1)]
+        assert read_changes(source, 1) == [("carts", None, -1)]
         signal("resume-snapshot")
-        assert [change[2] for change in told(source, 7)] == [-1, 0, 1, 2, 3, "a", "b"]
+        assert [change[2] for change in read_changes(source, 7)] == [-1, 0, 1, 2, 3, "a", "b"]
 
 
 def test_collections_that_are_added_or_renamed(server: MongoDb, shop: Any, caplog: pytest.LogCaptureFixture) -> None:
@@ -118,15 +118,15 @@ def test_collections_that_are_added_or_renamed(server: MongoDb, shop: Any, caplo
         shop[name].insert_one({"_id": name})
     source = Source(settings(server), collection_include_list="shop.carts,shop.old,shop.a", max_batch_size=1)
     with source:
-        found = told(source, 1)
+        found = read_changes(source, 1)
         shop.old.rename("a")
-        assert (found + told(source, 3))[3:] == [("a", "incremental", "old")]
+        assert (found + read_changes(source, 3))[3:] == [("a", "incremental", "old")]
         shop.carts.insert_one({"_id": 3})
-        told(source, 1)
+        read_changes(source, 1)
     assert "shop.a in collection.include.list matches no" in caplog.text
     source.settings["collection_include_list"] += ",shop.later"
     with source:
-        assert told(source, 1) == [("later", "incremental", "later")]
+        assert read_changes(source, 1) == [("later", "incremental", "later")]
 
 
 def test_transaction_metadata_survives_a_restart(server: MongoDb, shop: Any) -> None:
@@ -231,7 +231,7 @@ def test_the_collection_of_the_last_event_is_removed_from_the_list(server: Mongo
     shop.carts.insert_one({"_id": 2})
     source.settings["collection_include_list"] = "shop.carts"
     with source:
-        assert told(source, 1) == [("carts", None, 2)]
+        assert read_changes(source, 1) == [("carts", None, 2)]
 
 
 def test_a_restart_after_the_watched_database_was_dropped(server: MongoDb, shop: Any) -> None:
@@ -245,4 +245,4 @@ def test_a_restart_after_the_watched_database_was_dropped(server: MongoDb, shop:
             source.context.on_offsets([({"server_id": "db"}, source.task.offset)])
         shop.carts.insert_one({"_id": n})
         with source:
-            assert told(source, 1) == [("carts", None, n)]
+            assert read_changes(source, 1) == [("carts", None, n)]

@@ -115,9 +115,9 @@ def test_through_kills(tmp_path: Path, server: MariaDb) -> None:
     small = {"max_batch_size": 2, "incremental_snapshot_chunk_size": 20}
     with Pipe(tmp_path, "db.shop.t", source=settings(server) | small) as pipe:
         pipe.through_kills(write, has_arrived, server)
-    told = [(value["op"], key["id"]) for key, value in pipe.records if value]
-    assert [change for change in told if change[0] != "r"] == changes
-    assert len(set(told)) == len(told)
+    found = [(value["op"], key["id"]) for key, value in pipe.records if value]
+    assert [change for change in found if change[0] != "r"] == changes
+    assert len(set(found)) == len(found)
 
 
 def add_types(server: MariaDb, types: list[Any]) -> dict[str, Any]:

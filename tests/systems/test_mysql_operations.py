@@ -60,7 +60,7 @@ def replicate(primary: MariaDb, replica: MariaDb) -> None:
     run(replica, "STOP REPLICA; RESET REPLICA ALL", None)
 
 
-def told(source: Source, count: int) -> list[tuple[str, int]]:
+def read_changes(source: Source, count: int) -> list[tuple[str, int]]:
     return [(value["op"], value["after"]["id"]) for value in source.values(count)]
 
 
@@ -71,7 +71,7 @@ def assert_lost(source: Source, ids: list[int]) -> None:
         source.records(1)
     source.settings["snapshot_mode"] = "when_needed"
     with source:
-        assert told(source, len(ids)) == [("r", id_) for id_ in ids]
+        assert read_changes(source, len(ids)) == [("r", id_) for id_ in ids]
 
 
 def test_a_failover_needs_no_snapshot(server: MariaDb, pair: tuple[Any, Any]) -> None:
@@ -82,17 +82,17 @@ def test_a_failover_needs_no_snapshot(server: MariaDb, pair: tuple[Any, Any]) ->
     run(pair[1], "INSERT t VALUES (3, 3)")
     source.settings |= settings(pair[1]) | {"snapshot_mode": "when_needed"}
     with source:
-        assert told(source, 2) == [("c", 2), ("c", 3)]
+        assert read_changes(source, 2) == [("c", 2), ("c", 3)]
 
 
 def test_a_failover_inside_a_transaction_that_the_new_primary_lacks(server: MariaDb, pair: tuple[Any, Any]) -> None:
     replicate(server, pair[1])
     with away(server, "BEGIN; INSERT t VALUES (1, 1); INSERT t VALUES (2, 2); COMMIT", max_batch_size=1) as source:
-        assert told(source, 1) == [("c", 1)]
+        assert read_changes(source, 1) == [("c", 1)]
     run(pair[1], "INSERT t VALUES (3, 3); INSERT t VALUES (4, 4)")
     source.settings |= settings(pair[1])
     with source:
-        assert told(source, 1) == [("c", 3)]
+        assert read_changes(source, 1) == [("c", 3)]
 
 
 def test_a_failover_that_loses_a_transaction(server: MariaDb, pair: tuple[Any, Any]) -> None:
@@ -120,7 +120,7 @@ def test_a_purge_of_files_that_were_read(server: MariaDb) -> None:
     run(server, "INSERT t VALUES (1, 1)")
     source.settings["snapshot_mode"] = "when_needed"
     with source:
-        assert told(source, 1) == [("c", 1)]
+        assert read_changes(source, 1) == [("c", 1)]
 
 
 def test_a_log_that_was_reset_and_has_grown_again(server: MariaDb) -> None:
@@ -135,12 +135,12 @@ def test_a_connector_that_starts_before_the_first_gtid(server: MariaDb, pair: tu
     for each in pair:
         reset(each)
     with away(server, "INSERT t VALUES (1, 1)") as source:
-        assert told(source, 1) == [("c", 1)]
+        assert read_changes(source, 1) == [("c", 1)]
     replicate(server, pair[1])
     run(pair[1], "INSERT t VALUES (2, 2)")
     source.settings |= settings(pair[1])
     with source:
-        assert told(source, 1) == [("c", 2)]
+        assert read_changes(source, 1) == [("c", 2)]
 
 
 def test_positions_without_gtids(tmp_path: Path) -> None:
@@ -149,7 +149,7 @@ def test_positions_without_gtids(tmp_path: Path) -> None:
         run(server, "CREATE DATABASE shop; CREATE TABLE shop.t (id INT PRIMARY KEY, n INT)", None)
         modes = "".join(f"SET GLOBAL gtid_mode = {mode};" for mode in ("ON_PERMISSIVE", "OFF_PERMISSIVE"))
         with away(server, modes + "INSERT t VALUES (1, 1)") as source:
-            assert told(source, 1) == [("c", 1)]
+            assert read_changes(source, 1) == [("c", 1)]
         reset(server)
         source = away(server, "DO SLEEP(1)")
         run(server, "INSERT t VALUES (2, 2)")
@@ -168,7 +168,7 @@ def test_statements_of_pt_table_checksum(server: MariaDb) -> None:
         SET binlog_format = ROW; INSERT t VALUES (1, 1);
         SET binlog_format = STATEMENT; UPDATE sums JOIN t SET n = crc"""
     with away(server, script, table_include_list="shop.t") as source:
-        assert told(source, 1) == [("c", 1)]
+        assert read_changes(source, 1) == [("c", 1)]
         with pytest.raises(ConnectError, match=r"statement instead of the rows that it changed in shop\.t"):
             source.records(1)
 
@@ -207,14 +207,14 @@ def test_an_xa_transaction_that_was_prepared_before_the_snapshot(server: MariaDb
         for sql in ("XA START 'x'", "INSERT t VALUES (2, 2)", "XA END 'x'", "XA PREPARE 'x'"):
             connection.cursor().execute(sql)
         with source:
-            assert told(source, 1) == [("r", 1)]
+            assert read_changes(source, 1) == [("r", 1)]
             if not is_stopped:
                 connection.cursor().execute("XA COMMIT 'x'")
-                assert told(source, 2) == [("r", 1), ("r", 2)]
+                assert read_changes(source, 2) == [("r", 1), ("r", 2)]
                 return
         connection.cursor().execute("XA COMMIT 'x'")
     with source:
-        assert told(source, 2) == [("r", 1), ("r", 2)]
+        assert read_changes(source, 2) == [("r", 1), ("r", 2)]
 
 
 def test_xa_transactions_that_were_read_start_no_snapshot(server: MariaDb, caplog: pytest.LogCaptureFixture) -> None:
@@ -229,12 +229,12 @@ def test_xa_transactions_that_were_read_start_no_snapshot(server: MariaDb, caplo
             connection.cursor().execute(sql)
         run(server, "INSERT t VALUES (3, 3)")
         with source:
-            assert told(source, 3) == [("c", 1), ("c", 2), ("c", 3)]
+            assert read_changes(source, 3) == [("c", 1), ("c", 2), ("c", 3)]
             assert source.task.offset["prepared"] == "x'612062',x'63',1"
         connection.cursor().execute("XA COMMIT 'a b', 'c'")
     run(server, "INSERT t VALUES (4, 4)")
     with source:
-        assert told(source, 1) == [("c", 4)]
+        assert read_changes(source, 1) == [("c", 4)]
         assert "prepared" not in source.task.offset
     assert "XA" not in caplog.text
 
@@ -270,7 +270,7 @@ def test_changes_that_the_log_lacks_are_reported(server: MariaDb, caplog: pytest
     others = ["ADD PARTITION (PARTITION c VALUES IN (3))", "ADD `partition` INT", "DROP `partition`"]
     script = "".join(f"ALTER TABLE p {action}; " for action in reported + others) + "INSERT t VALUES (1, 1)"
     with away(server, script) as source:
-        assert told(source, 1) == [("c", 1)]
+        assert read_changes(source, 1) == [("c", 1)]
     assert re.findall(r"ALTER TABLE p (.*) adds or removes rows of shop\.p", caplog.text) == reported
     assert ("foreign keys of shop.child" in caplog.text) != isinstance(server, MySql)
 

@@ -93,13 +93,13 @@ def test_through_kills(tmp_path: Path, server: PostgreSql) -> None:
                 connection.execute(f"DELETE FROM t WHERE id = 499 - {n}")
                 changes.extend([("c", 500 + n), ("u", n), ("d", 499 - n)])
 
-    def told() -> list[tuple[str, int]]:
+    def read_changes() -> list[tuple[str, int]]:
         return [(value["op"], key["id"]) for key, value in pipe.records if value]
 
     with Pipe(tmp_path, "db.public.t", source=settings(server) | {"max_batch_size": 7}) as pipe:
-        pipe.through_kills(write, lambda: changes[-1] in told(), server)
-    assert [change for change in told() if change[0] != "r"] == changes
-    assert len(set(told())) == len(told())
+        pipe.through_kills(write, lambda: changes[-1] in read_changes(), server)
+    assert [change for change in read_changes() if change[0] != "r"] == changes
+    assert len(set(read_changes())) == len(read_changes())
     assert {id_: row["n"] for id_, row in folded(pipe.records).items()} == dict(server.execute("TABLE t"))
 
 
@@ -133,8 +133,8 @@ def test_a_table_changes_while_the_connector_is_stopped(server: PostgreSql) -> N
     server.execute("INSERT INTO t VALUES (1, 5); ALTER TABLE t ALTER n TYPE text; UPDATE t SET id = 2; TRUNCATE t")
     server.execute("DROP TABLE t")
     with source:
-        told = [value and (value["op"], value["after"]) for value in source.values(5)]
-    assert told == [("c", {"id": 1, "n": 5}), ("d", None), None, ("c", {"id": 2, "n": "5"}), ("t", None)]
+        changes = [value and (value["op"], value["after"]) for value in source.values(5)]
+    assert changes == [("c", {"id": 1, "n": 5}), ("d", None), None, ("c", {"id": 2, "n": "5"}), ("t", None)]
 
 
 def test_large_values_and_poisoned_rows(server: PostgreSql) -> None:

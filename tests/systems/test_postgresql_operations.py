@@ -48,7 +48,7 @@ def server(running: PostgreSql) -> PostgreSql:
     return running
 
 
-def told(source: Source, count: int) -> list[tuple[str, int]]:
+def read_changes(source: Source, count: int) -> list[tuple[str, int]]:
     return [(value["op"], value["after"]["id"]) for value in source.values(count)]
 
 
@@ -66,7 +66,7 @@ def assert_lost(source: Source, ids: list[int]) -> None:
         source.records(1)
     source.settings["snapshot_mode"] = "when_needed"
     with source:
-        assert told(source, len(ids)) == [("r", id_) for id_ in ids]
+        assert read_changes(source, len(ids)) == [("r", id_) for id_ in ids]
 
 
 def test_a_slot_that_was_created_again(server: PostgreSql) -> None:
@@ -153,14 +153,14 @@ def test_a_failover(server: PostgreSql, is_latest: bool, is_complete: bool, tmp_
             server.execute("CREATE TABLE x (); DROP TABLE x; SELECT pg_switch_wal()")
             server.execute("INSERT INTO t VALUES (9)")
             with source:
-                assert told(source, 2) == [("c", 1), ("c", 9)]
+                assert read_changes(source, 2) == [("c", 1), ("c", 9)]
         for _ in range(2):
             standby.execute("CREATE TABLE x (); DROP TABLE x; SELECT pg_switch_wal()")
         standby.execute("INSERT INTO t VALUES (3)")
         source.settings |= settings(standby)
         if is_complete:
             with source:
-                assert told(source, 3) == [("c", 1), ("c", 2), ("c", 3)]
+                assert read_changes(source, 3) == [("c", 1), ("c", 2), ("c", 3)]
         else:
             assert_lost(source, [0, 1, 2, 3])
 
@@ -177,7 +177,7 @@ def test_a_publication_that_was_dropped(server: PostgreSql, then: str) -> None:
             source.records(1)
         released(server)
     with source:
-        assert told(source, 2) == [("r", 0), ("r", 1)]
+        assert read_changes(source, 2) == [("r", 0), ("r", 1)]
 
 
 def test_a_publication_that_was_replaced_in_one_transaction(server: PostgreSql) -> None:
@@ -185,7 +185,7 @@ def test_a_publication_that_was_replaced_in_one_transaction(server: PostgreSql) 
     server.execute(f"DROP PUBLICATION dbz_publication; {PUBLICATION}")
     server.execute("INSERT INTO t VALUES (1)")
     with source:
-        assert told(source, 1) == [("c", 1)]
+        assert read_changes(source, 1) == [("c", 1)]
 
 
 def test_a_table_that_was_created_again(server: PostgreSql) -> None:
@@ -198,13 +198,13 @@ def test_a_table_that_was_created_again(server: PostgreSql) -> None:
     released(server)
     source.context.on_offsets(committed)
     with source:
-        assert told(source, 1) == [("r", 1)]
+        assert read_changes(source, 1) == [("r", 1)]
 
 
 def test_a_running_connector_leaves_other_tables_in_its_publication(server: PostgreSql) -> None:
     with started(server, publication_autocreate_mode="filtered") as source:
         server.execute("CREATE TABLE other (id int PRIMARY KEY); ALTER PUBLICATION dbz_publication SET TABLE other")
-        assert told(source, 1) == [("r", 0)]
+        assert read_changes(source, 1) == [("r", 0)]
     assert sorted(server.execute("SELECT tablename FROM pg_publication_tables")) == [("other",), ("t",)]
 
 
@@ -237,7 +237,7 @@ def test_timeouts_of_idle_sessions_and_of_transactions(server: PostgreSql, is_la
         source.records(1)
         time.sleep(2.5)
         server.execute("INSERT INTO t VALUES (4)")
-        assert told(source, 4) == [("r", 1), ("r", 2), ("r", 3), ("c", 4)]
+        assert read_changes(source, 4) == [("r", 1), ("r", 2), ("r", 3), ("c", 4)]
 
 
 def test_long_transactions(server: PostgreSql) -> None:
@@ -246,15 +246,15 @@ def test_long_transactions(server: PostgreSql) -> None:
         connection.execute("BEGIN; INSERT INTO t VALUES (1)")
         (timer := threading.Timer(1, connection.execute, ["COMMIT"])).start()
         with Source(settings(server)) as source:
-            assert told(source, 2) == [("r", 0), ("r", 1)]
+            assert read_changes(source, 2) == [("r", 0), ("r", 1)]
             timer.join()
             connection.execute("BEGIN; INSERT INTO t VALUES (2)")
             server.execute("INSERT INTO t VALUES (3)")
-            assert told(source, 1) == [("c", 3)]
+            assert read_changes(source, 1) == [("c", 3)]
         released(server)
         connection.execute("COMMIT")
     with source:
-        assert told(source, 1) == [("c", 2)]
+        assert read_changes(source, 1) == [("c", 2)]
 
 
 @pytest.mark.parametrize("is_stopped", [False, True])
@@ -271,13 +271,13 @@ def test_a_table_that_its_owner_adds_to_the_publication(server: PostgreSql, is_s
     with source:
         if not is_stopped:
             server.execute(script)
-        assert told(source, 1) == [("r", 2)]
+        assert read_changes(source, 1) == [("r", 2)]
     released(server)
     server.execute("ALTER PUBLICATION dbz_publication DROP TABLE t")
     server.execute("INSERT INTO t VALUES (3)")
     server.execute("ALTER PUBLICATION dbz_publication ADD TABLE t")
     with source:
-        assert told(source, 2) == [("r", 0), ("r", 3)]
+        assert read_changes(source, 2) == [("r", 0), ("r", 3)]
 
 
 def test_row_level_security_names_its_remedy(server: PostgreSql) -> None:
@@ -341,7 +341,7 @@ def test_a_proxy_that_stops_forwarding(server: PostgreSql, mode: str, monkeypatc
         if mode == "all_tables":
             released(server)
             with source:
-                assert told(source, 1) == [("c", 1)]
+                assert read_changes(source, 1) == [("c", 1)]
 
 
 def test_a_snapshot_through_a_proxy_that_stops_forwarding(server: PostgreSql, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -29,8 +29,8 @@ def servers(tmp_path: Path) -> Iterator[str]:
 
 
 def put(worker: ConnectWorker, name: str, **settings: Any) -> None:
-    status, _, answer = worker.rest.ask("PUT", f"/connectors/{name}/config", texts(settings))
-    assert status in (200, 201), answer
+    status, _, response = worker.rest.request("PUT", f"/connectors/{name}/config", texts(settings))
+    assert status in (200, 201), response
 
 
 @pytest.mark.parametrize("protocol", ["classic", "consumer"])

@@ -80,15 +80,15 @@ class Feed:
 
     def fails(self, name: str, words: str) -> None:
         def reasons() -> str:
-            tasks = self.pipe.worker.rest.ask("GET", f"/connectors/{name}/status")[2].get("tasks", ())
+            tasks = self.pipe.worker.rest.request("GET", f"/connectors/{name}/status")[2].get("tasks", ())
             return " ".join(task.get("trace", "").partition("\n")[0] for task in tasks)
 
         self.pipe.until(lambda: words in reasons())
 
-    def refuses(self, settings: dict[str, Any], words: str) -> None:
+    def rejects(self, settings: dict[str, Any], words: str) -> None:
         self.add("wrong", settings)
         self.fails("wrong", words)
-        self.pipe.worker.rest.ask("DELETE", "/connectors/wrong")
+        self.pipe.worker.rest.request("DELETE", "/connectors/wrong")
 
 
 @pytest.fixture
@@ -113,12 +113,12 @@ def test_hdfs(feed: Feed, tmp_path: Path) -> None:
     with Hdfs(tmp_path / "hdfs") as server:
         feed.through_kills(server, *(readers := lake(feed, server)))
         assert {path.split("/")[3] for path in server.files("parquet")} == {"in=Köln%2FSüd", "in=a%20b"}
-        feed.refuses(server.settings | {"hdfs.user": "guest", "flush.size": 100}, "let hdfs.user write to topics.dir")
+        feed.rejects(server.settings | {"hdfs.user": "guest", "flush.size": 100}, "let hdfs.user write to topics.dir")
         quota = "/webhdfs/v1/json?op=SETQUOTA&user.name=hdfs&storagespacequota="
-        server.ask("PUT", quota + "1").raise_for_status()
+        server.request("PUT", quota + "1").raise_for_status()
         feed.write()
         feed.fails("json", "raise the quota of topics.dir")
-        server.ask("PUT", quota + "-1").raise_for_status()
+        server.request("PUT", quota + "-1").raise_for_status()
         feed.arrives(readers[2])
 
 
@@ -126,8 +126,8 @@ def test_s3(feed: Feed, tmp_path: Path) -> None:
     with Minio(tmp_path / "minio") as server:
         feed.through_kills(server, *lake(feed, server))
         assert {path.split("/")[2] for path in server.files("parquet")} == {"in=Köln%2FSüd", "in=a%20b"}
-        feed.refuses(server.settings | {"aws.secret.access.key": "wrong"}, "check aws.secret.access.key")
-        feed.refuses(server.settings | {"s3.bucket.name": "missing"}, "check s3.bucket.name")
+        feed.rejects(server.settings | {"aws.secret.access.key": "wrong"}, "check aws.secret.access.key")
+        feed.rejects(server.settings | {"s3.bucket.name": "missing"}, "check s3.bucket.name")
 
 
 def test_prometheus(feed: Feed, tmp_path: Path) -> None:
@@ -137,7 +137,7 @@ def test_prometheus(feed: Feed, tmp_path: Path) -> None:
         feed.through_kills(server, lambda: server.values("events_n"))
         assert server.values('events_n{shop="Köln/Süd"}') == list(range(0, feed.count, 2))
         # Another connector sends all old samples again. Only a sample that is late and missing is an error.
-        feed.pipe.worker.rest.ask("DELETE", "/connectors/metrics")
+        feed.pipe.worker.rest.request("DELETE", "/connectors/metrics")
         feed.add("again", settings, batch_size=500)
         feed.write()
         feed.arrives(lambda: server.values("events_n"))
@@ -161,7 +161,7 @@ def test_opentelemetry(feed: Feed, tmp_path: Path) -> None:
         feed.add("logs", server.settings, batch_size=7)
         feed.add("gauges", server.settings, signal="metrics", value_fields="n", label_fields="shop")
         feed.through_kills(server, logs, gauges)
-        feed.refuses(server.settings | {"url": f"http://127.0.0.1:{server.port}/wrong"}, "check url")
+        feed.rejects(server.settings | {"url": f"http://127.0.0.1:{server.port}/wrong"}, "check url")
 
 
 @pytest.mark.light
@@ -258,7 +258,7 @@ def test_email_logs_in_over_tls(tmp_path: Path) -> None:
         ready_timeout=60,
         tls_context=tls,
         auth_required=True,
-        authenticator=lambda *asked: AuthResult(success=asked[-1].password == b"right", handled=False),
+        authenticator=lambda *requested: AuthResult(success=requested[-1].password == b"right", handled=False),
     )
     settings = {"connector.class": "EmailSink", "host": "127.0.0.1", "port": server.port, "from": "a@b", "to": "c@d"}
 

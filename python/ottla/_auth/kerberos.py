@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 from ottla._auth.principals import InvalidRules, KerberosRule, name_of_kerberos
-from ottla._auth.sasl import Exchange, refused
+from ottla._auth.sasl import Exchange, authentication_failed
 from ottla._auth.scram import AuthenticationFailed
 from ottla.errors import ErrorCode, KafkaError
 
@@ -92,10 +92,10 @@ class KerberosLogin:
                 challenge = yield _step(context, challenge)
             offer = self._gssapi.raw.unwrap(context, challenge).message
             if len(offer) != len(_NO_LAYER) or not offer[0] & _NO_LAYER[0]:
-                raise refused("the broker requires a GSSAPI security layer")
+                raise authentication_failed("the broker requires a GSSAPI security layer")
             yield context.wrap(_NO_LAYER, False).message
         except self._gssapi.exceptions.GSSError as error:
-            raise refused(f"the broker did not prove its Kerberos identity: {error}") from None
+            raise authentication_failed(f"the broker did not prove its Kerberos identity: {error}") from None
 
 
 def acceptor_credentials(principal: str | None, keytab: str | None) -> Any:

@@ -27,26 +27,30 @@ SCRAM_ITERATIONS_MAX: Final = 1_000_000
 """More iterations would let a broker keep the client busy for seconds."""
 
 
-def refused(text: str) -> KafkaError:
+def authentication_failed(text: str) -> KafkaError:
     return KafkaError(ErrorCode.SASL_AUTHENTICATION_FAILED, text)
 
 
-async def log_in(name: str, mechanism: str, exchange: Exchange, ask: Callable[[ApiKey, Any], Awaitable[Any]]) -> int:
+async def log_in(
+    name: str, mechanism: str, exchange: Exchange, send_request: Callable[[ApiKey, Any], Awaitable[Any]]
+) -> int:
     """Run an exchange with the broker `name`, and return the session lifetime in ms (0: unlimited).
 
     Args:
-        ask: Sends a request to the broker and returns its response.
+        send_request: Sends a request to the broker and returns its response.
 
     Raises:
         KafkaError: SASL_AUTHENTICATION_FAILED or UNSUPPORTED_SASL_MECHANISM.
     """
-    offered: SaslHandshakeResponse = await ask(ApiKey.SASL_HANDSHAKE, SaslHandshakeRequest(mechanism=mechanism))
+    offered: SaslHandshakeResponse = await send_request(
+        ApiKey.SASL_HANDSHAKE, SaslHandshakeRequest(mechanism=mechanism)
+    )
     if offered.error_code is not ErrorCode.NONE:
         text = f"{name} does not support {mechanism}; it offers {', '.join(offered.mechanisms) or 'no mechanism'}"
         raise KafkaError(offered.error_code, text)
     message = next(exchange)
     while True:
-        response: SaslAuthenticateResponse = await ask(
+        response: SaslAuthenticateResponse = await send_request(
             ApiKey.SASL_AUTHENTICATE, SaslAuthenticateRequest(auth_bytes=message)
         )
         if response.error_code is not ErrorCode.NONE:
@@ -82,11 +86,11 @@ def scram(mechanism: str, username: str, password: str, *, nonce: str, is_token:
     try:
         server_nonce, salt, iterations = fields["r"], base64.b64decode(fields["s"], validate=True), int(fields["i"])
     except (KeyError, ValueError) as error:
-        raise refused(f"the broker's response to {mechanism} cannot be read") from error
+        raise authentication_failed(f"the broker's response to {mechanism} cannot be read") from error
     if not server_nonce.startswith(nonce) or len(server_nonce) == len(nonce):
-        raise refused(f"the broker's response to {mechanism} belongs to another exchange")
+        raise authentication_failed(f"the broker's response to {mechanism} belongs to another exchange")
     if not SCRAM_ITERATIONS_MIN <= iterations <= SCRAM_ITERATIONS_MAX:
-        raise refused(f"the broker requests {iterations} iterations of {mechanism}")
+        raise authentication_failed(f"the broker requests {iterations} iterations of {mechanism}")
     digest = SCRAM_HASHES[mechanism]
     salted = hashlib.pbkdf2_hmac(digest, password.encode(), salt, iterations)
     client_key = hmac.digest(salted, b"Client Key", digest)
@@ -96,14 +100,14 @@ def scram(mechanism: str, username: str, password: str, *, nonce: str, is_token:
     proof = bytes(a ^ b for a, b in zip(client_key, signature, strict=True))
     server_final = _attributes((yield f"{without_proof},p={base64.b64encode(proof).decode()}".encode()))
     if "e" in server_final:
-        raise refused(f"{mechanism} failed: {server_final['e']}")
+        raise authentication_failed(f"{mechanism} failed: {server_final['e']}")
     expected = hmac.digest(hmac.digest(salted, b"Server Key", digest), authenticated, digest)
     try:
         found = base64.b64decode(server_final.get("v", ""), validate=True)
     except binascii.Error:
         found = b""
     if not hmac.compare_digest(found, expected):
-        raise refused("the broker does not know the password: it may not be the intended broker")
+        raise authentication_failed("the broker does not know the password: it may not be the intended broker")
 
 
 def _attributes(message: bytes) -> dict[str, str]:
@@ -127,7 +131,7 @@ def oauthbearer(
         if challenge:
             # The broker sent an error, and fails the exchange once the client acknowledges it.
             yield b"\x01"
-            raise refused(f"the broker rejected the token: {challenge.decode(errors='replace')}")
+            raise authentication_failed(f"the broker rejected the token: {challenge.decode(errors='replace')}")
     except KafkaError as error:
         if on_rejected is not None and error.code is ErrorCode.SASL_AUTHENTICATION_FAILED:
             on_rejected(token)

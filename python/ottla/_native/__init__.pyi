@@ -261,10 +261,10 @@ class DataPlane(ReplicatedPlane):
         This is `transaction.partition.verification.enable`.
         """
 
-    def verified(self, session_id: int, request_id: int, refused: Sequence[tuple[str, int, int, str | None]]) -> None:
+    def verified(self, session_id: int, request_id: int, rejected: Sequence[tuple[str, int, int, str | None]]) -> None:
         """Resume a Produce request after the transaction coordinator has verified it. Non-blocking.
 
-        `refused` has (topic, partition, error code, message) for each partition that is not part of the transaction.
+        `rejected` has (topic, partition, error code, message) for each partition that is not part of the transaction.
         """
 
     def oldest_transactions_ms(self) -> list[int]:

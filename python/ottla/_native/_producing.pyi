@@ -5,7 +5,7 @@ from typing import Any, Literal, final
 
 from ottla.client._records import Headers, RecordMetadata
 
-Refusal = Literal["checkpoint", "failure", "topic", "partition", "memory", "size", "typed"]
+Rejection = Literal["checkpoint", "failure", "topic", "partition", "memory", "size", "typed"]
 """The reason why a record was not accepted.
 
 Other tasks are due to run, an earlier error is unreported, metadata is missing, the partition does not exist, the
@@ -115,7 +115,7 @@ class RecordAccumulator:
         timestamp_ms: int | None,
         is_awaited: bool = False,
         /,
-    ) -> Delivery | Refusal:
+    ) -> Delivery | Rejection:
         """Append a record, or return why it cannot be accepted. Raise `TypeError` for invalid arguments.
 
         With `is_awaited`, the record's batch lingers only while another batch is in flight.
@@ -123,7 +123,7 @@ class RecordAccumulator:
 
     def append_many(
         self, topic: str | None, records: Iterator[object], first: Sequence[object]
-    ) -> tuple[list[Delivery], tuple[Refusal, object] | None]:
+    ) -> tuple[list[Delivery], tuple[Rejection, object] | None]:
         """Append records until the iterator ends or one is rejected. `first` holds a previously rejected record.
 
         Returns one delivery per batch, and the reason and the record if one was rejected. Raises `TypeError` for an

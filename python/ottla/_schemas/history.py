@@ -161,8 +161,8 @@ def is_reused(subjects: Sequence[Numbers], message: str, number: int, written: s
     """
     found = [subject.of(message) for subject in subjects]
     found = [one for one in found if name in one.known.get(number, ())] or found
-    answers = {one.generation(number, written) != one.generation(number, name, own) for one in found}
-    if len(answers) > 1:
+    verdicts = {one.generation(number, written) != one.generation(number, name, own) for one in found}
+    if len(verdicts) > 1:
         problem = f"the field {written!r} was renamed to {name!r} in one subject, and removed in another"
         raise ValueError(f"{problem}: give the serde subject=")
-    return True in answers
+    return True in verdicts

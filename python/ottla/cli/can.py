@@ -62,9 +62,9 @@ def can(
         return authorizer.decide(principal_of(user), host, wanted, kind, name), sorted(settings.keys() - known.keys())
 
     decision, withheld = run(main)
-    answer, reason = "yes" if decision.is_allowed else "no", str(decision)
+    verdict, reason = "yes" if decision.is_allowed else "no", str(decision)
     if withheld and not decision.is_allowed:
         reason += f" (not considered, because the broker withholds it: {', '.join(withheld)})"
-    print_done(f"{answer}: {reason}", as_json=as_json, allowed=decision.is_allowed, reason=reason)
+    print_done(f"{verdict}: {reason}", as_json=as_json, allowed=decision.is_allowed, reason=reason)
     if not decision.is_allowed:
         raise typer.Exit(1)

@@ -225,11 +225,11 @@ def recover(
 
     Example: ottla cluster recover /var/lib/ottla --execute
     """
-    from ottla.offline.recover_quorum import REFUSALS, recover_quorum
+    from ottla.offline.recover_quorum import REJECTIONS, recover_quorum
 
     try:
         found = recover_quorum(data_dir, execute=execute)
-    except REFUSALS as error:
+    except REJECTIONS as error:
         raise typer.BadParameter(str(error)) from error
     if as_json:
         names = ("node_id", "voters", "epoch", "log_end_offset")

@@ -226,7 +226,7 @@ def _table(cluster: LocalCluster, state: ClusterState) -> Table:
         if not node.is_running or row is None:
             table.add_row(str(node_id), str(node.port), "not in service" if node.is_running else "down")
             continue
-        cells = (row.leads, row.replicas, row.in_sync, f"{row.behind_bytes} B")
+        cells = (row.leads, row.replicas, row.in_sync, f"{row.lag_bytes} B")
         table.add_row(str(node_id), str(node.port), f"up{is_controller}", *map(str, cells))
     if state.leaderless:
         table.caption = f"{state.leaderless} partitions without a leader"

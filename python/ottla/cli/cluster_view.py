@@ -25,7 +25,7 @@ class BrokerRow:
     """The number of partitions that the broker leads."""
     replicas: int = 0
     in_sync: int = 0
-    behind_bytes: int = 0
+    lag_bytes: int = 0
     """The total size by which its replicas lag behind their leaders."""
 
 
@@ -59,7 +59,7 @@ async def fetch_state(admin: Admin) -> ClusterState:
     sizes = {broker_id: await _sizes(admin, broker_id) for broker_id in state.brokers}
     for broker_id, row in state.brokers.items():
         for at, size in sizes[broker_id].items():
-            row.behind_bytes += max(0, sizes.get(leaders.get(at, -1), {}).get(at, 0) - size)
+            row.lag_bytes += max(0, sizes.get(leaders.get(at, -1), {}).get(at, 0) - size)
     return state
 
 

@@ -59,12 +59,12 @@ def _known(context: typer.Context, incomplete: str, names: Callable[[Any], Await
 
     found: list[str] = []
 
-    async def ask() -> None:
+    async def fetch() -> None:
         servers = resolve_servers(context.params.get("bootstrap_server") or BOOTSTRAP_DEFAULT)
         with anyio.move_on_after(TIMEOUT_MS / 1000):
             async with Admin(servers) as admin:
                 found.extend(await names(admin))
 
     with suppress(KafkaError, OSError, ValueError, typer.BadParameter, BaseExceptionGroup):
-        run(ask)
+        run(fetch)
     return [name for name in found if name.startswith(incomplete)]

@@ -332,9 +332,9 @@ def validate(files: Files, as_json: AsJson = False) -> None:
         try:
             plugin = plugins.find(config.get("connector.class", ""), "source", "sink")
             with _as_operator(found.worker, BOOTSTRAP_DEFAULT) as settings:
-                answer = check(plugin, config, settings.texts, is_exactly_once=settings.config.is_exactly_once)
-            wrong[name] = [*typos(config, known_keys(config)), *errors_of(answer)]
-            for _, message in warnings_of(answer):
+                result = check(plugin, config, settings.texts, is_exactly_once=settings.config.is_exactly_once)
+            wrong[name] = [*typos(config, known_keys(config)), *errors_of(result)]
+            for _, message in warnings_of(result):
                 typer.echo(f"{name}: warning: {message}", err=True)
         except ValueError as error:
             wrong[name] = [("connector.class", str(error))]
@@ -468,8 +468,8 @@ def replay(
     else:
         if bootstrap_server != BOOTSTRAP_DEFAULT:
             typer.echo("--bootstrap-server has no effect: the worker replays, with its own brokers.", err=True)
-        ask = _getter(url, bootstrap_server, context=f"{words[0]} is not a file, and ")
-        ask(f"{_path_of(words)}/status")  # fails soon if the worker hangs
+        get = _getter(url, bootstrap_server, context=f"{words[0]} is not a file, and ")
+        get(f"{_path_of(words)}/status")  # fails soon if the worker hangs
         found = _getter(url, bootstrap_server, method="POST", timeout_s=REPLAY_TIMEOUT_S)(f"{_path_of(words)}/replay")
         arrived, failed, skipped = found["sent"], found["failed"], found.get("skipped", 0)
         if failed:

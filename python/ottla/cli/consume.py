@@ -134,7 +134,7 @@ def consume(
             await (consumer.assign(partitions) if group is None else consumer.subscribe([topic]))
             if offset is not None:
                 consumer.seek(partitions[0], offset)
-            trouble: Exception | None = None
+            failure: Exception | None = None
             async with anyio.create_task_group() as tasks:
                 # Commit and leave the group even when interrupted, so that the partitions are reassigned at once.
                 reading = anyio.CancelScope()
@@ -145,14 +145,14 @@ def consume(
                     try:
                         await _read(consumer, write, offline, ends, count_max=max_messages, idle_ms_max=timeout_ms)
                     except (KafkaError, ConnectionError, MissingExtra) as error:
-                        trouble = error
+                        failure = error
                 tasks.cancel_scope.cancel()
-            if isinstance(trouble, KafkaError):
-                trouble = await explain_missing_topic(consumer.network, trouble, [topic])
-        if isinstance(trouble, DecodeError):
-            raise with_options_named(trouble)
-        if trouble is not None:
-            raise trouble
+            if isinstance(failure, KafkaError):
+                failure = await explain_missing_topic(consumer.network, failure, [topic])
+        if isinstance(failure, DecodeError):
+            raise with_options_named(failure)
+        if failure is not None:
+            raise failure
 
     rejects_ids = schemas is None and registry is None
 
@@ -210,7 +210,7 @@ async def _read(
 ) -> None:
     """Read until the count, the ends or the idle timeout is reached. Report persistent errors on standard error."""
     left = count_max
-    idle_since = trouble_since = anyio.current_time()
+    idle_since = failing_since = anyio.current_time()
     reported: str | None = None
     while left is None or left > 0:
         offline.update()
@@ -226,26 +226,26 @@ async def _read(
             raise BrokenPipeError
         if left is not None:
             left -= len(records)
-        now, trouble = anyio.current_time(), consumer.trouble
-        if offline.partitions and trouble is not None and trouble.code is ErrorCode.LEADER_NOT_AVAILABLE:
-            trouble = None  # `offline` has reported it
-        if records or (trouble is None and not _is_reading(consumer, offline.partitions)):
+        now, failure = anyio.current_time(), consumer.current_error
+        if offline.partitions and failure is not None and failure.code is ErrorCode.LEADER_NOT_AVAILABLE:
+            failure = None  # `offline` has reported it
+        if records or (failure is None and not _is_reading(consumer, offline.partitions)):
             idle_since = now
         elif idle_ms_max is not None and now - idle_since >= idle_ms_max / 1000:
-            if trouble is not None:
-                raise trouble
+            if failure is not None:
+                raise failure
             if offline.partitions:
                 raise incomplete(offline_error(offline.partitions))
             if ends is not None:
                 raise ends.unfinished()
             return
-        if trouble is None:
-            trouble_since, reported = now, None
-        elif now - trouble_since >= REPORT_AFTER_MS / 1000:
-            if trouble.code is ErrorCode.UNKNOWN_TOPIC_OR_PARTITION:
-                raise trouble
+        if failure is None:
+            failing_since, reported = now, None
+        elif now - failing_since >= REPORT_AFTER_MS / 1000:
+            if failure.code is ErrorCode.UNKNOWN_TOPIC_OR_PARTITION:
+                raise failure
             if reported is None:
-                reported = str(trouble)
+                reported = str(failure)
                 print(f"ottla: {reported}; trying again", file=sys.stderr)
 
 

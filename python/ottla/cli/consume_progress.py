@@ -131,7 +131,7 @@ class Ends:
 
     def unfinished(self) -> KafkaError:
         """Return the error for a command that stops before the end."""
-        cause = self._consumer.trouble or "no record has arrived in time"
+        cause = self._consumer.current_error or "no record has arrived in time"
         text = f"{some(sorted(self._left))} did not reach the end: {cause}"
         return incomplete(KafkaError(ErrorCode.REQUEST_TIMED_OUT, text))
 

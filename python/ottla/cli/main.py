@@ -124,8 +124,8 @@ def main() -> None:
     except MissingExtra as missing:
         print(f"ottla: {missing}", file=sys.stderr)
         sys.exit(2)
-    except (InvalidClientConfig, KafkaError, OSError, UnicodeEncodeError) as refused:
-        _fail(refused)
+    except (InvalidClientConfig, KafkaError, OSError, UnicodeEncodeError) as rejection:
+        _fail(rejection)
     except BaseExceptionGroup as group:
         expected, rest = group.split((InvalidClientConfig, KafkaError, OSError, KeyboardInterrupt))
         if expected is None or rest is not None:

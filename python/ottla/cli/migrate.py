@@ -77,8 +77,8 @@ async def _show_progress(migration: Migration) -> None:
         (first_s, first), (now_s, done) = samples[0], samples[-1]
         if migration.verified is not None:
             text = f"records compared: {migration.verified}"
-        elif trouble := migration.trouble():
-            text = f"waiting for {trouble}"
+        elif retriable_error := migration.retriable_error():
+            text = f"waiting for {retriable_error}"
         elif not done and all(copy.goal is None for copy in migration.copier.copies.values()):
             text = f"preparing topics: {len(migration.topics.found)}"
         else:

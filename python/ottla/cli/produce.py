@@ -246,7 +246,7 @@ class LineCopier:
             if waiting is None or waiting != before:
                 before, since = waiting, now
             elif now - since >= REPORT_AFTER_S:
-                reason = network.trouble or "no broker has acknowledged them"
+                reason = network.current_error or "no broker has acknowledged them"
                 next_step = "Ctrl-C discards them" if reading.cancel_called else "trying again"
                 print(f"ottla: {len(self._pending)} records wait: {reason}; {next_step}", file=sys.stderr)
                 since = float("inf")

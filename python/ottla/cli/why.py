@@ -136,8 +136,8 @@ def queue(
     state, now_ms = snapshot.queues.get(name), snapshot.seen_ms
     found = [*of_controller(snapshot), *of_partitions(snapshot, snapshot.degraded, now_ms)]
     found += [of_transaction(snapshot, transaction, now_ms) for transaction in snapshot.transactions.values()]
-    is_troubled = any(finding.severity == "bad" for finding in found)
-    found += [each for each in (state.findings if state else ()) if not (is_troubled and each.severity == "good")]
+    is_unhealthy = any(finding.severity == "bad" for finding in found)
+    found += [each for each in (state.findings if state else ()) if not (is_unhealthy and each.severity == "good")]
     _print(worst_first(found), as_json=as_json, otherwise=f"Could not read the queue {name}.")
     if state is None or state.description.errors:
         raise typer.Exit(1)

@@ -288,9 +288,9 @@ class Consumer(_Client[_consumer.Consumer[Any, Any]], Generic[K, V]):
         return self._core.group_id
 
     @property
-    def trouble(self) -> KafkaError | None:
+    def current_error(self) -> KafkaError | None:
         """The error that currently prevents reading, such as an unreachable broker or a missing topic, if any."""
-        return self._core.trouble
+        return self._core.current_error
 
     def subscribe(self, topics: Any = None, *, pattern: Any = None) -> Self:
         """Subscribe to topics, whose partitions the group divides. See `ottla.client.Consumer.subscribe`."""

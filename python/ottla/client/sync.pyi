@@ -608,7 +608,7 @@ class Consumer(Generic[K, V]):
     def group_id(self) -> str:
         """The consumer's group id. Raises `ValueError` if it has none."""
     @property
-    def trouble(self) -> KafkaError | None:
+    def current_error(self) -> KafkaError | None:
         """The error that currently prevents reading, such as an unreachable broker or a missing topic, if any."""
     @overload
     def subscribe(

@@ -53,7 +53,9 @@ def check_urls(urls: tuple[str, ...]) -> str | None:
 class RegistryConfig:
     """The registry settings, named as in Confluent's converters."""
 
-    refused = (other_security_keys("use basic.auth.user.info, bearer.auth.* and the stores in schema.registry.ssl.*"),)
+    rejected_keys = (
+        other_security_keys("use basic.auth.user.info, bearer.auth.* and the stores in schema.registry.ssl.*"),
+    )
     needs_registry: ClassVar[bool] = True
     unsupported: ClassVar[Mapping[str, tuple[str, ...]]] = {
         "schema.registry.ssl.truststore.type": _STORE_TYPES,

@@ -12,7 +12,7 @@ required. The supported types are `str`, `int`, `float`, `bool`, `tuple[str, ...
 and an `Enum` of strings, each optionally with `| None`. A plain `Mapping[str, str]` receives all keys that have its
 name as a prefix: `source_cluster` receives `source.cluster.*`.
 
-Unknown keys are ignored, except those that match the class variable `refused`: a sequence of pairs of a regular
+Unknown keys are ignored, except those that match the class variable `rejected_keys`: a sequence of pairs of a regular
 expression and advice for the error message. The class variable `unsupported` maps the keys of a Java plugin that are
 not implemented to the values that are still accepted, such as the default. With `reports_unknown = True`,
 validation warns of all other unknown keys. `unlisted` names the keys that the REST API omits, since Kafka's plugin of
@@ -242,7 +242,7 @@ def parsed_by(parse: Callable[[Any], object], error_type: type[Exception] = Valu
 
 
 def other_tls_keys(prefixes: str, advice: str) -> tuple[str, str]:
-    """Return an entry of `refused` for unknown TLS settings. If one were ignored, a password could travel in clear."""
+    """Return an entry of `rejected_keys` for unknown TLS settings: ignoring one could send a password in clear."""
     return rf"(?i)({prefixes})\.(?!history\.).*?(ssl|tls|encryption|channel.?binding|require.?auth).*", advice
 
 
@@ -258,13 +258,13 @@ _OTHER_PARTS: Final = (
 
 
 def other_security_keys(advice: str) -> tuple[str, str]:
-    """Return an entry of `refused` for unknown settings of TLS or of a login, in the spellings of other connectors."""
+    """Return an entry of `rejected_keys` for unknown TLS or login settings, as other connectors spell them."""
     words = r"ssl|(start)?tls|(trust|key)store|security\.protocol|o?auth2?|api\.key|password|token|sts|sse"
     return rf"(?i)(?!{_OTHER_PARTS})([\w-]++\.)*?({words})(?![\w-])[\w.-]*", advice
 
 
-def refusals(config_type: type, texts: Mapping[str, str]) -> list[ConfigError]:
-    """Return an error for each unknown, non-empty key in `unsupported` or `refused`. It names the matching part."""
+def rejections(config_type: type, texts: Mapping[str, str]) -> list[ConfigError]:
+    """Return an error for each unknown, non-empty key in `unsupported` or `rejected_keys`, naming the match."""
     unknown = sorted(texts.keys() - {key.name for key in keys_of(config_type)})
     accepted: Mapping[str, tuple[str, ...]] = getattr(config_type, "unsupported", {})
     errors = [
@@ -273,7 +273,7 @@ def refusals(config_type: type, texts: Mapping[str, str]) -> list[ConfigError]:
         if name in accepted and texts[name].strip().lower() not in ("", *map(str.lower, accepted[name]))
     ]
     ways_out: dict[str, str] = {}
-    for pattern, way_out in getattr(config_type, "refused", ()):
+    for pattern, way_out in getattr(config_type, "rejected_keys", ()):
         for name in unknown:
             if name not in accepted and (found := re.match(pattern, name)) and texts[name].strip():
                 ways_out.setdefault(found[0], way_out)
@@ -284,12 +284,12 @@ def refusals(config_type: type, texts: Mapping[str, str]) -> list[ConfigError]:
 
 
 def read_config(config_type: type[C], texts: Mapping[str, str]) -> C:
-    """Create a typed configuration from text values. Unknown keys are ignored, unless they match `refused`.
+    """Create a typed configuration from text values. Unknown keys are ignored, unless they match `rejected_keys`.
 
     Raises:
         InvalidConfig: One or more settings are invalid; `errors` lists all of them.
     """
-    errors = refusals(config_type, texts)
+    errors = rejections(config_type, texts)
     values: dict[str, Any] = {}
     for key in keys_of(config_type):  # one at a time, because several fields may read the same key
         text = texts.get(key.name)

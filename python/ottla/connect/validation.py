@@ -21,7 +21,7 @@ from ottla.connect.pipeline import SIMPLE_HEADERS, names
 from ottla.connect.plugin_versions import version_problem
 from ottla.connect.plugins import Plugin, UnknownPlugin
 from ottla.connect.secrets import masked, scrubbed, without_provided
-from ottla.connect.settings import keys_of, parsed_by, read_config, refusals, to_text
+from ottla.connect.settings import keys_of, parsed_by, read_config, rejections, to_text
 from ottla.connect.subscription import Subscription
 from ottla.connect.tasks import client_path_errors, kind_of, resolved
 from ottla.connect.worker_config import Worker, WorkerConfig
@@ -136,7 +136,7 @@ class _Validation:
         for alias in names(self.config.get("predicates", "")):
             self._check(self._steps(alias, "predicates", "Predicate", "predicate"))
         self._check(keys_of(self._connector.config_type))
-        for error in refusals(self._connector.config_type, self.config):
+        for error in rejections(self._connector.config_type, self.config):
             self.found[error.name] = Checked(ConfigKey(error.name, ConfigType.STRING, None), None, [error.message])
         for name in _ignored(self._connector.config_type, self.config, self.found):
             text = f"{name} has no effect in Ottla, and can be removed"
@@ -346,7 +346,7 @@ def _ignored(config_type: type, config: Mapping[str, str], known: Collection[str
         if getattr(kind, "reports_unknown", False):
             for name, text in sorted(texts.items()):
                 # The name of a rejected key may contain a secret.
-                if prefix + name not in known and text.strip() and not refusals(kind, {name: text}):
+                if prefix + name not in known and text.strip() and not rejections(kind, {name: text}):
                     yield prefix + name
 
 

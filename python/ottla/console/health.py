@@ -106,12 +106,12 @@ def of_brokers(snapshot: ClusterSnapshot, now_ms: int) -> Iterator[Finding]:
     if (quorum := snapshot.quorum) is not None:
         newest_ms = max((voter.last_fetch_ms for voter in quorum.voters), default=now_ms)
         for voter in quorum.voters:
-            behind, heard_ms = quorum.high_watermark - voter.log_end_offset, voter.last_fetch_ms
-            if behind > 0 and newest_ms - heard_ms > LATE_MS:
+            what, heard_ms = quorum.high_watermark - voter.log_end_offset, voter.last_fetch_ms
+            if what > 0 and newest_ms - heard_ms > LATE_MS:
                 heard = "since its election" if heard_ms < 0 else f"for {duration(newest_ms - heard_ms)}"
                 why = f"The leader has not heard from it {heard}."
                 if voter.log_end_offset >= 0:  # a new leader does not know it
-                    why += f" It lacks {counted(behind, 'metadata record')}."
+                    why += f" It lacks {counted(what, 'metadata record')}."
                 remedy = "Start it again: metadata can change only while a majority of the voters runs."
                 yield Finding("warning", f"Controller {voter.node_id} is behind", why, remedy)
 
@@ -266,8 +266,8 @@ def of_group(snapshot: ClusterSnapshot, group: GroupState, now_ms: int) -> list[
     found += [finding for finding in of_partitions(snapshot, degraded, now_ms) if finding.severity == "bad"]
     found += [finding for queue in queues for finding in queue.findings]
     if not (lagging or queues) and all(finding.severity == "note" for finding in found):
-        behind = f"It is {counted(group.lag, 'record')} and {duration(group.lag_ms)} behind."
-        why = behind if group.lag else "It has no lag." if group.known_lag == 0 else "It has no offsets."
+        what = f"It is {counted(group.lag, 'record')} and {duration(group.lag_ms)} behind."
+        why = what if group.lag else "It has no lag." if group.known_lag == 0 else "It has no offsets."
         found.append(Finding("good", f"Group {group.group_id} is healthy", why, group=group.group_id))
     return worst_first(found)
 
@@ -277,11 +277,11 @@ def _of_membership(group: GroupState, description: GroupDescription, now_ms: int
     recent = [e for e in group.events if e.time_ms > now_ms - RECENT_MS and e.change != MemberChange.JOINED]
     removed = [event for event in recent if event.change in REMOVALS]
     if recent and (removed or group.kind != "share"):  # no member of a share group waits for a rebalance
-        told = sorted({*recent[-3:], *removed[-2:]}, key=lambda event: -event.time_ms)
+        shown = sorted({*recent[-3:], *removed[-2:]}, key=lambda event: -event.time_ms)
         why = "\n".join(
             f"{duration(now_ms - e.time_ms)} ago {printable(e.client_id)} at {e.client_host.lstrip('/')} "
             f"{printable(describe_event(e))}."
-            for e in told
+            for e in shown
         )
         remedy = _REMEDIES.get((removed or recent)[-1].change, "")
         if group.kind != "share" and len({event.time_ms // 2000 for event in recent}) >= STORM:
@@ -323,21 +323,21 @@ def _of_lag(snapshot: ClusterSnapshot, group: GroupState, description: GroupDesc
         yield Finding("note", f"Group {name} has committed no offsets", "Its lag is not known before a member commits.")
     if not total or group.lag_ms == 0:
         return
-    behind = (
+    what = (
         f"Group {name} is {counted(total, 'record')}{f' and {duration(group.lag_ms)}' if group.lag_ms else ''} behind"
     )
     if not description.members and group.seen_ms - group.outside_commits_ms[0] > 2 * LAG_ALARMING_MS:
         remedy = _connector_remedy(name) or "Start its consumers, or delete the group if it is obsolete."
-        yield Finding("bad", behind, "It has no members.", remedy)
+        yield Finding("bad", what, "It has no members.", remedy)
     elif group.lag_ms is None:
-        yield Finding("note", behind, "Their age is not known: they have no timestamps, or may not be read from here.")
+        yield Finding("note", what, "Their age is not known: they have no timestamps, or may not be read from here.")
     elif group.lag_ms > LAG_EXPLAINED_MS:
-        for finding in _of_slow_readers(snapshot, group, description, behind):
+        for finding in _of_slow_readers(snapshot, group, description, what):
             yield finding if group.lag_ms > LAG_ALARMING_MS else replace(finding, severity="note")
 
 
 def _of_slow_readers(
-    snapshot: ClusterSnapshot, group: GroupState, description: GroupDescription, behind: str
+    snapshot: ClusterSnapshot, group: GroupState, description: GroupDescription, what: str
 ) -> Iterator[Finding]:
     total, lags = group.lag, group.lags
     late = [lag for lag in lags if group.waits_ms.get(lag.partition, 0) > LAG_EXPLAINED_MS]
@@ -347,7 +347,7 @@ def _of_slow_readers(
         why = (
             f"It catches up by {number(-trend)} records per second, and needs about {duration(total / -trend * 1000)}."
         )
-        yield Finding("note", behind, why)
+        yield Finding("note", what, why)
     elif stuck:
         places = some([lag.partition for lag in stuck])
         if readers := sorted({member.client_id for lag in stuck for member in lag.members}):
@@ -357,16 +357,20 @@ def _of_slow_readers(
             remedy = _connector_remedy(group.group_id) or remedy
         else:
             why, remedy = f"No member is assigned {places}.", "Subscribe to the topic again, or delete these offsets."
-        yield Finding("bad", behind, why, remedy)
+        yield Finding("bad", what, why, remedy)
     elif len(lags) > 1 and (largest.lag or 0) * 10 >= total * 9:
         reader = some([member.client_id for member in largest.members]) or "no member"
         why = f"Nearly all of the lag is in {largest.partition}, which {reader} reads."
-        yield Finding("warning", behind, why, "Check whether that member is slow, or a few keys have most records.")
+        yield Finding("warning", what, why, "Check whether that member is slow, or a few keys have most records.")
     else:
         written = sum(
             snapshot.topics[t].rate.last for t in {lag.partition.topic for lag in lags} & snapshot.topics.keys()
         )
         why = f"Producers write {number(written)} records per second, and it reads {number(max(0, written - trend))}."
-        has_room = len(lags) > len(description.members) or group.kind == "share"
-        remedy = "Add consumers." if has_room else "Every partition has a consumer: add partitions, or process faster."
-        yield Finding("warning", behind, why, remedy)
+        has_idle_partitions = len(lags) > len(description.members) or group.kind == "share"
+        remedy = (
+            "Add consumers."
+            if has_idle_partitions
+            else "Every partition has a consumer: add partitions, or process faster."
+        )
+        yield Finding("warning", what, why, remedy)

@@ -109,17 +109,17 @@ def _of_jobs(subject: str, noun: str, jobs: JobCounts, workers: int | None, back
         )
     if not jobs.waiting:
         return
-    behind = f"{subject} has {counted(jobs.waiting, f'waiting {noun}')}, and its oldest is {duration(age_ms)} old"
+    lag_text = f"{subject} has {counted(jobs.waiting, f'waiting {noun}')}, and its oldest is {duration(age_ms)} old"
     if workers == 0:
-        yield Finding("bad", behind, "It has no workers.", "Start a worker, or delete it if it is obsolete.")
+        yield Finding("bad", lag_text, "It has no workers.", "Start a worker, or delete it if it is obsolete.")
     elif age_ms > OLD_MS and jobs.waiting > jobs.running and not jobs.is_paused:
         if (trend := backlog.trend()) < 0:
             needs = duration(jobs.waiting / -trend * 1000)
-            yield Finding("note", behind, f"It catches up by {number(-trend)} per second, and needs about {needs}.")
+            yield Finding("note", lag_text, f"It catches up by {number(-trend)} per second, and needs about {needs}.")
         elif jobs.running or jobs.retrying:
             why = f"The backlog does not shrink: {summary(jobs)}."
-            yield Finding("warning", behind, why, "Add workers, or raise their concurrency.")
+            yield Finding("warning", lag_text, why, "Add workers, or raise their concurrency.")
         else:
             why = "Its workers send heartbeats, but hold nothing."
             remedy = "Read their logs. An open transaction in the topic also holds back what was written after it."
-            yield Finding("bad", behind, why, remedy)
+            yield Finding("bad", lag_text, why, remedy)

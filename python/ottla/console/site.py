@@ -295,7 +295,7 @@ class Site:
 
     def request_slot(self) -> anyio.Semaphore:
         """Return the semaphore for broker requests. Raise `PageError` if the cluster is known to be down."""
-        if self.snapshot.trouble is not None:
+        if self.snapshot.current_error is not None:
             raise PageError(503, "The cluster does not respond.")
         return self._request_slots
 

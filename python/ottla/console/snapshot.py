@@ -252,7 +252,7 @@ class ClusterSnapshot:
     """All queues. `queues` may still lack some, because each round has a time budget."""
     transactions: dict[TopicPartition, OpenTransaction] = field(default_factory=dict)
     findings: list[Finding] = field(default_factory=list)
-    trouble: str | None = None
+    current_error: str | None = None
     """The error if the whole cluster is unreachable."""
     gaps: dict[str, str] = field(default_factory=dict)
     """The error for each part of the state that the last poll could not read."""

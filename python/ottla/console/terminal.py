@@ -55,15 +55,15 @@ def screen(snapshot: ClusterSnapshot, *, height: int) -> Group:
     topics, groups = _topics(snapshot), _groups(snapshot)
     totals = f"{number(snapshot.rate.last)} records/s  {counted(len(topics), 'topic')}  {counted(len(groups), 'group')}"
     lines = [(f"ottla top  {totals}  {snapshot.servers}", "bold")]
-    if snapshot.trouble is not None:
-        lines.append((f"The cluster does not respond: {snapshot.trouble}", "bold red"))
+    if snapshot.current_error is not None:
+        lines.append((f"The cluster does not respond: {snapshot.current_error}", "bold red"))
     elif snapshot.seen_ms and not (snapshot.findings or snapshot.gaps):
         lines.append(("Healthy", "green"))
     lines += [
         (f"{f.what}. {f.why.splitlines()[0]}", "red" if f.severity == "bad" else "yellow")
         for f in snapshot.findings[:FINDINGS_SHOWN]
     ]
-    if snapshot.gaps and snapshot.trouble is None:
+    if snapshot.gaps and snapshot.current_error is None:
         lines.append((f"Not up to date: {', '.join(snapshot.gaps)}", "yellow"))
     brokers = []
     for node, broker in list(snapshot.brokers.items())[:BROKERS_SHOWN]:
@@ -72,8 +72,8 @@ def screen(snapshot: ClusterSnapshot, *, height: int) -> Group:
         latency = "no response" if node in snapshot.unresponsive else f"{number(trips.last)} ms"
         counts = number(snapshot.leaders[node]), number(snapshot.replicas[node])
         brokers.append((f"{node}  {broker.host}:{broker.port}", role, *counts, latency, _spark(trips)))
-    room = max(2, height - len(lines) - len(brokers) - 6)
-    groups = groups[: max(room // 2, room - len(topics))]
+    free_lines = max(2, height - len(lines) - len(brokers) - 6)
+    groups = groups[: max(free_lines // 2, free_lines - len(topics))]
     topic_rows = [
         (
             t.view.name,
@@ -83,7 +83,7 @@ def screen(snapshot: ClusterSnapshot, *, height: int) -> Group:
             number(t.rate.last),
             _spark(t.rate),
         )
-        for t in topics[: room - len(groups)]
+        for t in topics[: free_lines - len(groups)]
     ]
     group_rows = [
         (

@@ -95,16 +95,19 @@ class Watcher:
         """The topics among which `snapshot.queue_names` were found."""
 
     async def run(self, interval_s: float = INTERVAL_S) -> None:
-        """Poll until cancelled. If the cluster is unreachable, record the error in `snapshot.trouble` and retry."""
+        """Poll until cancelled. If the cluster is unreachable, set `snapshot.current_error` and retry."""
         while True:
             began_s = anyio.current_time()
             try:
                 await self.poll()
             except (KafkaError, OSError) as error:
-                self.snapshot.trouble = str(error)
+                self.snapshot.current_error = str(error)
             pause_s = min(PAUSE_MAX_S, (anyio.current_time() - began_s) * PAUSE_FACTOR)
             has_waited = (
-                self.snapshot.trouble or self.snapshot.unresponsive or self.snapshot.no_controller or self._rounds == 1
+                self.snapshot.current_error
+                or self.snapshot.unresponsive
+                or self.snapshot.no_controller
+                or self._rounds == 1
             )
             await anyio.sleep(interval_s / 2 if has_waited else max(interval_s, pause_s))
 
@@ -112,7 +115,7 @@ class Watcher:
         """Run one round, and record failed parts in `snapshot.gaps`. Raise `KafkaError` if metadata is unavailable."""
         snapshot, gaps = self.snapshot, {}
         found = await check_availability(self._admin, topics=self._topics, with_quorum="the quorum" not in self.skipped)
-        snapshot.trouble, snapshot.unresponsive = None, dict(found.unresponsive)
+        snapshot.current_error, snapshot.unresponsive = None, dict(found.unresponsive)
         snapshot.quorum, snapshot.no_controller = found.quorum, found.no_controller
         for broker_id, round_trip_ms in found.round_trips_ms.items():
             snapshot.round_trips.setdefault(broker_id, Series()).add(now_ms(), round_trip_ms)
@@ -371,9 +374,9 @@ class Watcher:
         """Measure lag in time. Stuck partitions come first, and their timestamps are fetched only once."""
         waits_ms = {lag.partition: 0 for lag in group.lags if lag.lag == 0}
         timestamps_ms = {}
-        behind = [lag for lag in group.lags if lag.lag]
+        lagging = [lag for lag in group.lags if lag.lag]
         for lag in sorted(
-            behind, key=lambda lag: (-min(lag.lag or 0, 2), group.committed_ms[lag.partition], -(lag.lag or 0))
+            lagging, key=lambda lag: (-min(lag.lag or 0, 2), group.committed_ms[lag.partition], -(lag.lag or 0))
         ):
             position = lag.partition, max(lag.committed or 0, lag.log_start_offset)
             written_ms: int | None = group.timestamps_ms.get(position, -1)

@@ -96,7 +96,7 @@ class Copier:
         """
         self._is_following, self._stale = follow, {"source", "target"}
         for copy in self.copies.values():
-            copy.goal, copy.is_fetched, copy.is_overtaken, copy.trouble = None, False, False, None
+            copy.goal, copy.is_fetched, copy.is_overtaken, copy.retriable_error = None, False, False, None
         running: set[int] = set()
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(self._keep_reporting)
@@ -107,8 +107,8 @@ class Copier:
                     break
                 now_s = anyio.current_time()
                 for copy in left:
-                    if copy.trouble and not follow and now_s - copy.trouble_s > patience_s:
-                        copy.stop(f"no progress for {patience_s:g} s: {copy.trouble}. The same command resumes")
+                    if copy.retriable_error and not follow and now_s - copy.delayed_since_s > patience_s:
+                        copy.stop(f"no progress for {patience_s:g} s: {copy.retriable_error}. The same command resumes")
                     elif (task := self._task_of(copy)) is None:
                         self._fail([copy], "source", self._source.view.error_of(copy.at.topic), is_leaderless=True)
                     elif task not in running:
@@ -125,7 +125,7 @@ class Copier:
         for copy in await self._prepare(copies):
             for _ in ("at the copy's end", "at the source's start"):
                 for _, data in await self._fetch([copy], SAMPLE_BYTES, 0):
-                    copy.on_fetched(data, had_room=True, now_s=anyio.current_time())
+                    copy.on_fetched(data, had_capacity=True, now_s=anyio.current_time())
                 if copy.error or copy.source_end >= 0:
                     break
 
@@ -239,7 +239,7 @@ class Copier:
             with_data = [copy for copy, data in fetched if data.records]
             appends, now_s = {}, anyio.current_time()
             for copy, data in fetched:
-                if append := copy.on_fetched(data, had_room=with_data in ([], [copy]), now_s=now_s):
+                if append := copy.on_fetched(data, had_capacity=with_data in ([], [copy]), now_s=now_s):
                     appends[copy] = append
             self._fetched_since_report |= {copy: copy.requested_s for copy, _ in fetched}
             fetched.clear()
@@ -374,7 +374,7 @@ class Copier:
                 await self._step([schemas], 0)
                 if schemas.is_resumed and 0 <= schemas.source_stable <= schemas.position:
                     break
-                if schemas.trouble or schemas.stalls:
+                if schemas.retriable_error or schemas.stalls:
                     await anyio.sleep(WAIT_MS / 1000)
                     return False
         return True

@@ -185,7 +185,7 @@ class Migration:
         for copy in self._copies:
             if copy.error:
                 self._report.fail(str(copy.at), copy.error)
-            elif copy.is_fetched and not copy.trouble:
+            elif copy.is_fetched and not copy.retriable_error:
                 self._report.succeed(str(copy.at))
 
     # ---- the modes ----
@@ -198,8 +198,8 @@ class Migration:
             copy.is_resumed = mirror is None or copy.at.partition >= len(mirror.partitions)
         await self.copier.inspect(self._copies)
         for copy in self._copies:
-            if copy.trouble:
-                copy.stop(copy.trouble)
+            if copy.retriable_error:
+                copy.stop(copy.retriable_error)
         await self._name_transactions([copy for copy in self._copies if 0 <= copy.source_stable < copy.source_end])
         await self._check_promoted()
         with suppress(KafkaError):
@@ -444,8 +444,10 @@ class Migration:
         copies = self._copies + self._dropped
         return {"records": sum(copy.records for copy in copies), "bytes": sum(copy.size_bytes for copy in copies)}
 
-    def trouble(self) -> str | None:
+    def retriable_error(self) -> str | None:
         """Return why a partition has been waiting for some seconds, if one has."""
         now_s = anyio.current_time()
-        waiting = (c for c in self._copies if c.trouble and not c.error and now_s - c.trouble_s > BLOCKED_S)
-        return next((f"{copy.at}: {copy.trouble}" for copy in waiting), None)
+        waiting = (
+            c for c in self._copies if c.retriable_error and not c.error and now_s - c.delayed_since_s > BLOCKED_S
+        )
+        return next((f"{copy.at}: {copy.retriable_error}" for copy in waiting), None)

@@ -21,7 +21,7 @@ from ottla.broker.storage.data_dirs import (
 )
 
 RECORDS_PER_BATCH: Final = 1000
-REFUSALS: Final = (InvalidDataDirectory, QuorumCorruptError)
+REJECTIONS: Final = (InvalidDataDirectory, QuorumCorruptError)
 """The errors whose messages are meant for the operator."""
 
 

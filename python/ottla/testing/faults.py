@@ -53,7 +53,7 @@ class Fault:
     partition: int | None
     error: ErrorCode | None = None
     delay_s: float = 0
-    drops: Literal["", "request", "answer"] = ""
+    drops: Literal["", "request", "response"] = ""
 
     def matches(self, request: RequestFrame) -> bool:
         """Return whether the fault applies to a request."""
@@ -144,7 +144,7 @@ class Faults:
             ValueError: The API is unknown, or `times` is less than 1.
             TypeError: A filter is unknown.
         """
-        return self._add(api, times, where, drops="answer" if is_carried_out else "request")
+        return self._add(api, times, where, drops="response" if is_carried_out else "request")
 
     def clear(self) -> None:
         """Remove all pending faults."""
@@ -189,7 +189,7 @@ class _Expected:
 
     request: RequestFrame
     fault: Fault | None = None
-    answer: bytes | None = None
+    response: bytes | None = None
 
 
 class FaultProxy:
@@ -222,19 +222,19 @@ class FaultProxy:
         send, receive = trio.open_memory_channel[_Expected](math.inf)
         async with trio.open_nursery() as nursery:
 
-            async def answers() -> None:
+            async def forward_responses() -> None:
                 frames = _Frames(broker)
                 with contextlib.suppress(trio.BrokenResourceError, trio.ClosedResourceError):
                     async for expected in receive:
-                        answer = expected.answer or await frames.next()
-                        if answer is None or (expected.fault is not None and expected.fault.drops):
+                        response = expected.response or await frames.next()
+                        if response is None or (expected.fault is not None and expected.fault.drops):
                             break
-                        if expected.fault is not None and expected.answer is None:
-                            answer = _with_error(expected.request, answer, expected.fault)
-                        await client.send_all(struct.pack(">i", len(answer)) + answer)
+                        if expected.fault is not None and expected.response is None:
+                            response = _with_error(expected.request, response, expected.fault)
+                        await client.send_all(struct.pack(">i", len(response)) + response)
                 nursery.cancel_scope.cancel()
 
-            nursery.start_soon(answers)
+            nursery.start_soon(forward_responses)
             requests = _Frames(client)
             with contextlib.suppress(trio.BrokenResourceError, trio.ClosedResourceError, MalformedMessage, ValueError):
                 while (frame := await requests.next()) is not None:
@@ -249,19 +249,19 @@ class FaultProxy:
         """Forward a request or apply its fault. Return False if the connection must be closed."""
         request = decode_request_frame(frame)
         fault = self._faults.take(request)
-        is_answered = (
+        expects_response = (
             request.api is not ApiKey.PRODUCE or decode_request(request.api, request.version, request.body).acks
         )
         if fault is not None:
             await trio.sleep(fault.delay_s)
-            if fault.drops == "request" or (fault.error is not None and not is_answered):
+            if fault.drops == "request" or (fault.error is not None and not expects_response):
                 return False  # under acks=0, a broker reports an error by closing the connection
             if fault.error is not None and request.api not in READ_ONLY:
-                answer = _error_response(request, fault.error)
-                await send.send(_Expected(request, fault, answer))
+                response = _error_response(request, fault.error)
+                await send.send(_Expected(request, fault, response))
                 return True
         await broker.send_all(struct.pack(">i", len(frame)) + frame)
-        if is_answered:
+        if expects_response:
             is_plain = fault is None or (fault.error is None and not fault.drops)
             await send.send(_Expected(request, None if is_plain else fault))
         return True
@@ -312,18 +312,18 @@ def _partitions(message: Any) -> Iterator[tuple[object, int | None]]:
 
 def _error_response(request: RequestFrame, code: ErrorCode) -> bytes:
     """Build the error response to a request that is not forwarded."""
-    answer = failure(request.api, request.version, code, "injected fault")
-    if isinstance(answer, CloseConnection):  # this response has no top-level error code
+    response = failure(request.api, request.version, code, "injected fault")
+    if isinstance(response, CloseConnection):  # this response has no top-level error code
         message = decode_request(request.api, request.version, request.body)
-        answer = _mirrored(message_shape(request.api, request.version, "response"), message, code)
-    return encode_response_frame(request.api, request.version, answer, correlation_id=request.correlation_id)
+        response = _mirrored(message_shape(request.api, request.version, "response"), message, code)
+    return encode_response_frame(request.api, request.version, response, correlation_id=request.correlation_id)
 
 
-def _mirrored(shape: StructShape, asked: Any, code: ErrorCode) -> Any:
+def _mirrored(shape: StructShape, requested: Any, code: ErrorCode) -> Any:
     """Build a response, or a nested entry, that mirrors the request and has the error in each innermost entry."""
-    is_row = isinstance(asked, Struct)
-    given = structs.asdict(asked) if is_row else {}
-    values: dict[str, Any] = {} if is_row else {shape.fields[0].name: asked}  # a bare name or index
+    is_row = isinstance(requested, Struct)
+    given = structs.asdict(requested) if is_row else {}
+    values: dict[str, Any] = {} if is_row else {shape.fields[0].name: requested}  # a bare name or index
     for field in shape.fields:
         if field.kind == "error_code":
             values[field.name] = code
@@ -339,9 +339,9 @@ def _has_errors(shape: StructShape) -> bool:
     return any(f.kind == "error_code" or (f.struct is not None and _has_errors(f.struct)) for f in shape.fields)
 
 
-def _with_error(request: RequestFrame, answer: bytes, fault: Fault) -> bytes:
+def _with_error(request: RequestFrame, reply: bytes, fault: Fault) -> bytes:
     """Inject the fault's error into the broker's response."""
-    response = decode_response_frame(request.api, request.version, answer)
+    response = decode_response_frame(request.api, request.version, reply)
     assert fault.error is not None
     changed = _marked(response.message, fault.error)
     return encode_response_frame(request.api, request.version, changed, correlation_id=response.correlation_id)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from bench.members import ClassicMember, ConsumerMember, Member, gather
-from bench.wire import ask, create_topic, find_coordinator
+from bench.wire import create_topic, find_coordinator, round_trip
 from ottla._protocol.messages.describe_groups import DescribeGroupsRequest
 from ottla._protocol.messages.list_groups import ListGroupsRequest
 from ottla._protocol.versions import ApiKey
@@ -29,10 +29,12 @@ def test_the_leader_assigns_to_all_joined_members(broker: EmbeddedBroker) -> Non
     find_coordinator(broker.port, "assigned")
     create_topic(broker.port, "assigned", partitions=1)
     gather(ClassicMember, broker.port, "assigned", "assigned", count=3, partitions=1, profile="quick")
-    described = ask(broker.port, ApiKey.DESCRIBE_GROUPS, 5, DescribeGroupsRequest(groups=("assigned",))).groups[0]
+    described = round_trip(broker.port, ApiKey.DESCRIBE_GROUPS, 5, DescribeGroupsRequest(groups=("assigned",))).groups[
+        0
+    ]
     assert [member.member_assignment for member in described.members] == [b"assigned"] * 3
 
 
 def _states(port: int) -> dict[str, str]:
-    groups = ask(port, ApiKey.LIST_GROUPS, 4, ListGroupsRequest()).groups
+    groups = round_trip(port, ApiKey.LIST_GROUPS, 4, ListGroupsRequest()).groups
     return {group.group_id: group.group_state for group in groups}

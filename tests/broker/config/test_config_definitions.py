@@ -118,6 +118,6 @@ def test_an_error_message_does_not_reveal_a_secret() -> None:
         default=None,
         valid=TOPIC_KEYS["compression.type"].valid,
     )
-    with pytest.raises(InvalidConfig) as refused:
+    with pytest.raises(InvalidConfig) as rejected:
         key.parse("hunter2")
-    assert "hunter2" not in str(refused.value)
+    assert "hunter2" not in str(rejected.value)

@@ -19,10 +19,10 @@ from ottla.broker.config.protection import STANDARD_AUTHORIZER, check_protection
     ],
 )
 def test_an_unsupported_security_setting_fails_startup(key: str, value: str, missing: str) -> None:
-    with pytest.raises(InvalidConfig, match=missing) as refused:
+    with pytest.raises(InvalidConfig, match=missing) as rejected:
         check_protection({key: value})
-    assert key in str(refused.value)
-    assert value in str(refused.value)
+    assert key in str(rejected.value)
+    assert value in str(rejected.value)
 
 
 def test_security_settings_that_enable_nothing_are_accepted() -> None:

@@ -42,7 +42,7 @@ def test_listeners_may_have_custom_names() -> None:
 
 
 @pytest.mark.parametrize(
-    ("changes", "complaint"),
+    ("changes", "error_text"),
     [
         ({"listeners": "SASL_PLAINTEXT://:1"}, "GSSAPI"),
         ({"listeners": "SASL_PLAINTEXT://:1", "sasl_enabled_mechanisms": "PLAIN"}, "has no login for PLAIN"),
@@ -53,8 +53,8 @@ def test_listeners_may_have_custom_names() -> None:
         ({"listeners": "CONTROLLER://:1", "controller_listener_names": "CONTROLLER"}, "no listener for clients"),
     ],
 )
-def test_a_listener_that_cannot_be_served_as_configured_is_rejected(changes: dict[str, str], complaint: str) -> None:
-    with pytest.raises(InvalidConfig, match=complaint):
+def test_a_listener_that_cannot_be_served_as_configured_is_rejected(changes: dict[str, str], error_text: str) -> None:
+    with pytest.raises(InvalidConfig, match=error_text):
         client_listeners(config(**changes))
 
 
@@ -91,7 +91,7 @@ def test_a_broker_without_quorum_settings_is_standalone() -> None:
 
 
 @pytest.mark.parametrize(
-    ("changes", "complaint"),
+    ("changes", "error_text"),
     [
         ({"process_roles": "controller"}, r"controller\.quorum\.voters is missing"),
         ({"controller_quorum_voters": "2@b:9093"}, "process.roles of node 1 has the controller"),
@@ -100,6 +100,6 @@ def test_a_broker_without_quorum_settings_is_standalone() -> None:
         ({"controller_quorum_voters": "1@a:9093,1@b:9093"}, "node 1 more than once"),
     ],
 )
-def test_roles_that_contradict_the_voters_are_rejected(changes: dict[str, str], complaint: str) -> None:
-    with pytest.raises(InvalidConfig, match=complaint):
+def test_roles_that_contradict_the_voters_are_rejected(changes: dict[str, str], error_text: str) -> None:
+    with pytest.raises(InvalidConfig, match=error_text):
         membership(config(**changes), node_id=1)

@@ -14,8 +14,8 @@ from ottla._protocol.versions import API_VERSIONS
 from ottla.broker.config import DEVIATIONS, ConfigSource
 from ottla.broker.controller.core.describe_configs import ConfigDescriber
 from ottla.errors import ErrorCode
-from tests.golden.admin.ask_kafka import ANSWERS
 from tests.golden.admin.plain import plain
+from tests.golden.admin.record import RECORDING
 from tests.golden.admin.scenario import SETTINGS, STEPS, Step
 from tests.golden.recorded import load
 from tests.kit.controller import Cluster
@@ -26,18 +26,18 @@ DIFFERENT: Final = {
 """Steps whose responses differ on purpose."""
 
 
-def comparable(answer: Any) -> Any:
+def comparable(response: Any) -> Any:
     """Drop Ottla-specific keys, and defaults that Ottla changes."""
-    if isinstance(answer, list):
-        kafkas = [e for e in answer if not (isinstance(e, dict) and str(e.get("name")).startswith("ottla."))]
+    if isinstance(response, list):
+        kafkas = [e for e in response if not (isinstance(e, dict) and str(e.get("name")).startswith("ottla."))]
         return [comparable(entry) for entry in kafkas]
-    if not isinstance(answer, dict):
-        return answer
-    if answer.get("name") in {deviation.name for deviation in DEVIATIONS} and "synonyms" in answer:
-        set_somewhere = [synonym for synonym in answer["synonyms"] if synonym["source"] != ConfigSource.DEFAULT]
-        is_default = answer["config_source"] == ConfigSource.DEFAULT
-        return {**answer, "synonyms": set_somewhere, "value": None if is_default else answer["value"]}
-    return {name: comparable(value) for name, value in answer.items()}
+    if not isinstance(response, dict):
+        return response
+    if response.get("name") in {deviation.name for deviation in DEVIATIONS} and "synonyms" in response:
+        set_somewhere = [synonym for synonym in response["synonyms"] if synonym["source"] != ConfigSource.DEFAULT]
+        is_default = response["config_source"] == ConfigSource.DEFAULT
+        return {**response, "synonyms": set_somewhere, "value": None if is_default else response["value"]}
+    return {name: comparable(value) for name, value in response.items()}
 
 
 class Broker:
@@ -46,7 +46,7 @@ class Broker:
     def __init__(self) -> None:
         self.cluster = Cluster(config=SETTINGS).start(1)
 
-    def ask(self, step: Step) -> Any:
+    def request(self, step: Step) -> Any:
         version = API_VERSIONS[step.api][1] if step.version is None else step.version
         describer = ConfigDescriber(
             node_id=1,
@@ -63,30 +63,30 @@ class Broker:
         return plain(decode_response(step.api, version, encode_response(step.api, version, response)))
 
 
-Answers = Mapping[str, Any]
+Responses = Mapping[str, Any]
 """Responses by step name."""
 
 
 @pytest.fixture(scope="module")
-def ours() -> Answers:
+def ours() -> Responses:
     broker = Broker()
-    return {step.name: broker.ask(step) for step in STEPS}
+    return {step.name: broker.request(step) for step in STEPS}
 
 
 @pytest.fixture(scope="module")
-def kafkas() -> Answers:
-    return {entry["step"]: entry["answer"] for entry in load(ANSWERS)}
+def kafkas() -> Responses:
+    return {entry["step"]: entry["response"] for entry in load(RECORDING)}
 
 
 @pytest.mark.parametrize("step", [step.name for step in STEPS])
-def test_responses_match_kafka(step: str, ours: Answers, kafkas: Answers) -> None:
+def test_responses_match_kafka(step: str, ours: Responses, kafkas: Responses) -> None:
     if step in DIFFERENT:
         assert comparable(ours[step]) != comparable(kafkas[step]), "no longer different: take it off the list"
     else:
         assert comparable(ours[step]) == comparable(kafkas[step])
 
 
-def test_too_many_new_partitions_are_a_policy_violation(ours: Answers) -> None:
+def test_too_many_new_partitions_are_a_policy_violation(ours: Responses) -> None:
     assert [result["error_code"] for result in ours["grow: 10001 more"]["results"]] == ["POLICY_VIOLATION"]
 
 

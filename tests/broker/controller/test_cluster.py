@@ -339,9 +339,9 @@ def test_a_feature_level_that_a_broker_does_not_support_is_rejected() -> None:
     update(cluster, "share.version", 1, kind=2)
     old = tuple(replace(f, max_supported_version=1) if f.name == "share.version" else f for f in FEATURES)
     cluster.register(7, features=old)
-    refused = update(cluster, "share.version", 2)
-    assert refused.error_code is ErrorCode.INVALID_UPDATE_VERSION
-    assert "broker 7" in refused.error_message
+    rejected = update(cluster, "share.version", 2)
+    assert rejected.error_code is ErrorCode.INVALID_UPDATE_VERSION
+    assert "broker 7" in rejected.error_message
     assert cluster.image().features["share.version"] == 1
     cluster.call(UnregisterBrokerRequest(broker_id=7))
     assert update(cluster, "share.version", 2).error_code is ErrorCode.NONE

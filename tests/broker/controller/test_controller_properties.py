@@ -165,7 +165,7 @@ class Controllers(RuleBasedStateMachine):
         self.cluster.heartbeat(broker_id, want_fence=fence, want_shut_down=shut_down)
 
     @rule()
-    def everybody_is_there(self) -> None:
+    def all_brokers_are_up(self) -> None:
         for broker_id in self.cluster.epochs:
             self.cluster.heartbeat(broker_id)
 
@@ -226,7 +226,7 @@ class Controllers(RuleBasedStateMachine):
                 assert partition.leader == NO_LEADER or partition.leader in partition.isr
 
     @invariant()
-    def nobody_dead_leads(self) -> None:
+    def no_dead_broker_leads(self) -> None:
         image = self.cluster.image()
         for topic in image.topics.values():
             for partition in topic.partitions.values():

@@ -185,19 +185,19 @@ def test_a_change_is_acknowledged_once_applied_and_does_not_delay_heartbeats(tmp
     async def work(runtime: ControllerRuntime) -> None:
         epoch = await start_broker(runtime)
         follower.holding = True
-        answered: list[str] = []
+        responses: list[str] = []
 
         async def one(name: str, request: Any) -> None:
             await runtime.handle(request)
-            answered.append(name)
+            responses.append(name)
 
         async with trio.open_nursery() as nursery:
             nursery.start_soon(one, "create", creating("a"))
             heartbeat = BrokerHeartbeatRequest(broker_id=1, broker_epoch=epoch, current_metadata_offset=0)
             await one("heartbeat", heartbeat)
-            assert answered == ["heartbeat"]
+            assert responses == ["heartbeat"]
             follower.release()
-        assert answered == ["heartbeat", "create"]
+        assert responses == ["heartbeat", "create"]
 
     with_runtime(make_runtime(tmp_path, follower), work)
 
@@ -293,11 +293,11 @@ def test_a_controller_that_learns_late_of_its_deposition_does_not_spin(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The quorum rejects appends immediately, but reports its resignation only once the new epoch is on disk."""
-    refusals = []
+    rejections = []
 
     async def refuse(offset: int, _epoch: int) -> None:
-        refusals.append(offset)
-        assert len(refusals) < 100
+        rejections.append(offset)
+        assert len(rejections) < 100
         raise QuorumNotLeaderError("deposed")
 
     async def work(runtime: ControllerRuntime) -> None:
@@ -306,7 +306,7 @@ def test_a_controller_that_learns_late_of_its_deposition_does_not_spin(
         monkeypatch.setattr(runtime.quorum, "wait_committed", refuse)
         jump(10)
         await trio.testing.wait_all_tasks_blocked()
-        assert len(refusals) == 1
+        assert len(rejections) == 1
 
     with_runtime(make_runtime(tmp_path, Follower()), work)
 
@@ -330,9 +330,9 @@ def test_a_non_leader_redirects_requests(tmp_path: Path) -> None:
     runtime = make_runtime(tmp_path, Follower())
 
     async def main() -> None:
-        with pytest.raises(KafkaError) as refused:
+        with pytest.raises(KafkaError) as rejected:
             await runtime.handle(creating("a"))
-        assert refused.value.code is ErrorCode.NOT_CONTROLLER
+        assert rejected.value.code is ErrorCode.NOT_CONTROLLER
 
     trio.run(main)
 

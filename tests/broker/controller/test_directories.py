@@ -46,22 +46,22 @@ def test_one_replica_is_assigned_and_nothing_else_changes() -> None:
     assert cluster.partition("t") == after
 
 
-@pytest.mark.parametrize("told", [None, SECOND])
+@pytest.mark.parametrize("reported", [None, SECOND])
 @pytest.mark.parametrize(
     ("comes_with", "is_dir_offline"),
     [((FIRST, SECOND), False), ((FIRST, SECOND, THIRD), False), ((SECOND, THIRD), True)],
 )
 def test_an_unreported_replica_is_lost_if_a_directory_is_offline(
-    told: uuid.UUID | None, comes_with: tuple[uuid.UUID, ...], is_dir_offline: bool
+    reported: uuid.UUID | None, comes_with: tuple[uuid.UUID, ...], is_dir_offline: bool
 ) -> None:
     cluster, topic_id = started()
     other = cluster.partition("t").directory_of(2)
-    if told is not None:
-        assign(cluster, 1, {(topic_id, 0): told})
+    if reported is not None:
+        assign(cluster, 1, {(topic_id, 0): reported})
     cluster.tick(cluster.now_ms + 60_000)
     cluster.register(1, log_dirs=comes_with)
     now = cluster.partition("t")
-    assert now.directory_of(1) == (told or (DIRECTORY_LOST if is_dir_offline else DIRECTORY_UNASSIGNED))
+    assert now.directory_of(1) == (reported or (DIRECTORY_LOST if is_dir_offline else DIRECTORY_UNASSIGNED))
     assert now.directory_of(2) == other
     cluster.change_leader(through_snapshot=True)
     assert cluster.partition("t") == now

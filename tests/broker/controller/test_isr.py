@@ -23,8 +23,8 @@ from tests.kit.controller import Cluster, assign, come_back, crash, create, prop
 @pytest.mark.parametrize("version", [2, 3])
 def test_a_leader_shrinks_and_grows_the_isr(version: int) -> None:
     cluster = started(1, 2, 3)
-    answer = propose(cluster, (1, 3), version=version)
-    assert (answer.error_code, answer.isr, answer.leader_epoch, answer.partition_epoch) == (
+    response = propose(cluster, (1, 3), version=version)
+    assert (response.error_code, response.isr, response.leader_epoch, response.partition_epoch) == (
         ErrorCode.NONE,
         (1, 3),
         0,

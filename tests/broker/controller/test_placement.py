@@ -55,9 +55,9 @@ def test_a_fenced_broker_gets_replicas_but_no_leadership() -> None:
 
 
 def test_too_few_brokers_are_rejected() -> None:
-    with pytest.raises(Rejected) as refused:
+    with pytest.raises(Rejected) as rejected:
         place(brokers(None, None), 1, 3)
-    assert refused.value.code is ErrorCode.INVALID_REPLICATION_FACTOR
+    assert rejected.value.code is ErrorCode.INVALID_REPLICATION_FACTOR
     with pytest.raises(Rejected):
         place(brokers(None, fenced=frozenset({0})), 1, 1)
     with pytest.raises(Rejected):

@@ -130,7 +130,7 @@ def test_snapshots_are_created_after_enough_bytes_and_loaded_at_restart(tmp_path
 def test_startup_replay_is_proportional_to_the_state_size(tmp_path: Path) -> None:
     """Records that overwrite the same state repeatedly, as partition epochs do on each startup."""
 
-    class Forgetful(Recorder):
+    class Lossy(Recorder):
         def snapshot_records(self) -> Iterable[bytes]:
             return self.records[-1:]
 
@@ -138,7 +138,7 @@ def test_startup_replay_is_proportional_to_the_state_size(tmp_path: Path) -> Non
         for number in range(40):
             await runtime.propose([b"%100000d" % number])
 
-    with_quorum(lone_settings(tmp_path), Forgetful(), write)
+    with_quorum(lone_settings(tmp_path), Lossy(), write)
     restarted = Recorder()
 
     async def read(runtime: QuorumRuntime) -> None:

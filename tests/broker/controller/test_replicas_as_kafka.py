@@ -16,7 +16,7 @@ from ottla._protocol.messages.alter_partition_reassignments import (
     ReassignablePartition,
     ReassignableTopic,
 )
-from tests.golden.replicas.scenario import ANSWERS, MIN_ISR, STEPS, TOPICS
+from tests.golden.replicas.scenario import MIN_ISR, RECORDING, STEPS, TOPICS
 from tests.kit.controller import Cluster, create
 
 DIFFERENT: Final = {
@@ -99,12 +99,12 @@ class Ours:
 
 def test_every_step_matches_kafka() -> None:
     ours = Ours()
-    kafkas = json.loads(ANSWERS.read_text())
+    kafkas = json.loads(RECORDING.read_text())
     assert [row["step"] for row in kafkas] == [" ".join(step) for step in STEPS]
     different = []
     for step, row in zip(STEPS, kafkas, strict=True):
         ours.do(*step)
         for name, found in ours.rest().items():
-            if found != row["answer"][name] and (row["step"], name) not in DIFFERENT:
-                different.append(f"{row['step']}: {name}: Kafka {row['answer'][name]}, ours {found}")
+            if found != row["response"][name] and (row["step"], name) not in DIFFERENT:
+                different.append(f"{row['step']}: {name}: Kafka {row['response'][name]}, ours {found}")
     assert not different, "\n".join(different)

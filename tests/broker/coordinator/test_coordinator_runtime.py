@@ -195,9 +195,9 @@ def test_an_unreadable_log_is_not_served_until_it_is_readable(error: Exception, 
         assert ("coordinator_load_failed" in caplog.text) == (error is not MOVED)
         shell.log.read_error = None
         await trio.sleep(LOAD_RETRY_S)
-        is_damaged = isinstance(error, ValueError)
-        assert shell.error() is (ErrorCode.COORDINATOR_NOT_AVAILABLE if is_damaged else ErrorCode.NONE)
-        if not is_damaged:
+        is_corrupt = isinstance(error, ValueError)
+        assert shell.error() is (ErrorCode.COORDINATOR_NOT_AVAILABLE if is_corrupt else ErrorCode.NONE)
+        if not is_corrupt:
             assert shell.committed() == 1
 
     run(test)
@@ -272,17 +272,17 @@ def test_a_callback_may_submit_another_request() -> None:
         shell.log.holding = True
         came: list[str] = []
 
-        def ask_again(get: Callable[[], object]) -> None:
+        def retry(get: Callable[[], object]) -> None:
             get()
             came.append("first")
             again = shell.runtime.write_nowait(0, shell.committing(6))
             assert isinstance(again, PendingReply)
             again.then(lambda get: came.append(type(get()).__name__))
 
-        for name in ("ask_again", "note"):
+        for name in ("retry", "note"):
             found = shell.runtime.write_nowait(0, shell.committing(5))
             assert isinstance(found, PendingReply)
-            found.then(ask_again if name == "ask_again" else lambda _get: came.append("second"))
+            found.then(retry if name == "retry" else lambda _get: came.append("second"))
         shell.log.commit()
         assert came == ["first", "second"]
         shell.log.commit()
@@ -330,9 +330,9 @@ def test_rejected_and_lost_appends_are_reported_to_the_client() -> None:
     async def test(shell: Shell) -> None:
         await shell.serve()
         shell.log.error = ErrorCode.KAFKA_STORAGE_ERROR
-        with pytest.raises(KafkaError) as refused:
+        with pytest.raises(KafkaError) as rejected:
             await shell.commit(5)
-        assert refused.value.code is ErrorCode.NOT_COORDINATOR
+        assert rejected.value.code is ErrorCode.NOT_COORDINATOR
         shell.log.error = None
         await shell.commit(6)
         shell.log.holding = True
@@ -360,9 +360,9 @@ def test_a_write_lost_to_an_io_error_is_never_acknowledged() -> None:
         await trio.testing.wait_all_tasks_blocked()
         shell.log.holding = False
         shell.log.lose(1, is_reloaded=True)
-        refused = shell.begin_commit(7)
+        rejected = shell.begin_commit(7)
         await trio.testing.wait_all_tasks_blocked()
-        assert (lost, refused) == ([], [ErrorCode.NOT_COORDINATOR]), "it would rest on what is lost"
+        assert (lost, rejected) == ([], [ErrorCode.NOT_COORDINATOR]), "it would rest on what is lost"
         shell.log.on_moved()
         await shell.runtime.wait_loaded()
         await trio.testing.wait_all_tasks_blocked()
@@ -399,9 +399,9 @@ def test_a_shard_with_a_mismatched_log_end_offset_is_reloaded() -> None:
         shell.log.records.append(offset_commit(6))  # another writer appends
         shell.log.commit()
         assert shell.committed() == 5
-        with pytest.raises(KafkaError) as refused:
+        with pytest.raises(KafkaError) as rejected:
             await shell.commit(7)
-        assert refused.value.code is ErrorCode.NOT_COORDINATOR
+        assert rejected.value.code is ErrorCode.NOT_COORDINATOR
         await shell.runtime.wait_loaded()
         await trio.testing.wait_all_tasks_blocked()
         assert shell.committed() == 6
@@ -552,16 +552,16 @@ def test_a_bug_at_a_deadline_reloads_that_shard() -> None:
     run(test)
 
 
-def forget_topic(machine: GroupMachine, _now: Any) -> Outcome:
+def delete_topic(machine: GroupMachine, _now: Any) -> Outcome:
     return machine.on_topics_deleted({"topic": uuid.UUID(int=1)})
 
 
 def test_commands_reach_served_shards_only() -> None:
     async def test(shell: Shell) -> None:
-        shell.runtime.command(0, forget_topic)
+        shell.runtime.command(0, delete_topic)
         await shell.serve()
         await shell.commit(5)
-        shell.runtime.command(0, forget_topic)
+        shell.runtime.command(0, delete_topic)
         await trio.sleep(1)
         assert shell.committed() == -1
 
@@ -574,7 +574,7 @@ def test_commands_wait_until_loading_is_over() -> None:
         shell.log.high_watermark = 1
         shell.log.read_delay_s = 1
         shell.runtime.start(0, shell.log)
-        shell.runtime.command(0, forget_topic)
+        shell.runtime.command(0, delete_topic)
         await trio.sleep(5)
         assert shell.committed() == -1
 

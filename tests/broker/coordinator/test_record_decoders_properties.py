@@ -37,7 +37,7 @@ MALFORMED = (metadata_records.MalformedRecord, MalformedRecord, MalformedSubscri
 
 
 @st.composite
-def damaged(draw: st.DrawFn) -> bytes:
+def corrupted(draw: st.DrawFn) -> bytes:
     """Draw a key or value that Kafka wrote, with some bytes deleted, inserted or changed."""
     content = bytearray(draw(st.sampled_from(draw(st.sampled_from(RECORDS)))))
     for _ in range(draw(st.integers(0, 4))):
@@ -49,7 +49,7 @@ def damaged(draw: st.DrawFn) -> bytes:
 
 
 @pytest.mark.parametrize("name", DECODERS)
-@given(key=damaged(), value=damaged())
+@given(key=corrupted(), value=corrupted())
 @settings(max_examples=100, deadline=None)
 def test_corrupt_records_raise_only_the_malformed_error(name: str, key: bytes, value: bytes) -> None:
     try:

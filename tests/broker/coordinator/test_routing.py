@@ -63,10 +63,10 @@ class Peers:
 
     def __init__(self, response: Any) -> None:
         self.response = response
-        self.asked: list[tuple[int, ApiKey, Any]] = []
+        self.requested: list[tuple[int, ApiKey, Any]] = []
 
     async def request(self, broker_id: int, api: ApiKey, message: Any) -> Any:
-        self.asked.append((broker_id, api, message))
+        self.requested.append((broker_id, api, message))
         if isinstance(self.response, Exception):
             raise self.response
         return self.response
@@ -102,7 +102,7 @@ def test_markers_go_to_the_leaders_of_partitions(said: ErrorCode | None, means: 
     assert markers.write_here(end, [("t", 0)]) == {("t", 0): ErrorCode.NONE}
     assert markers.write_here(end, [("t", 0), ("t", 1)]) is None
     assert trio.run(write) == {("t", 0): ErrorCode.NONE, ("t", 1): means, ("t", 2): ErrorCode.LEADER_NOT_AVAILABLE}
-    ((broker_id, api, request),) = peers.asked
+    ((broker_id, api, request),) = peers.requested
     assert (broker_id, api) == (2, ApiKey.WRITE_TXN_MARKERS)
     assert [topic.partition_indexes for topic in request.markers[0].topics] == [(1,)]
 
@@ -123,13 +123,13 @@ def test_a_remote_coordinator_is_queried_about_partitions() -> None:
         )
     )
     state_topic: Any = Transactions()
-    ask = AddPartitionsRouter(state_topic, peers, node_id=1)
+    send = AddPartitionsRouter(state_topic, peers, node_id=1)
 
     async def verify() -> Any:
-        return await ask("x", 7, 0, [("t", 0)], verify_only=True)
+        return await send("x", 7, 0, [("t", 0)], verify_only=True)
 
     assert trio.run(verify) == {("t", 0): ErrorCode.INVALID_TXN_STATE}
-    assert peers.asked[0][2].transactions[0].verify_only
+    assert peers.requested[0][2].transactions[0].verify_only
 
 
 def test_share_states_are_collected_from_their_coordinators() -> None:

@@ -98,15 +98,15 @@ def test_the_topic_is_created_once_and_the_response_waits_until_it_is_served() -
     world = World({"offsets.topic.num.partitions": "3", "offsets.topic.segment.bytes": "2000000"})
 
     async def test() -> None:
-        answers: list[Any] = []
+        responses: list[Any] = []
 
-        async def ask() -> None:
-            answers.append(await world.call(ApiKey.FIND_COORDINATOR, 4, find()))
+        async def send() -> None:
+            responses.append(await world.call(ApiKey.FIND_COORDINATOR, 4, find()))
 
         async with trio.open_nursery() as nursery:
             for _ in range(3):
-                nursery.start_soon(ask)
-        assert [a.coordinators[0].error_code for a in answers] == [ErrorCode.NONE] * 3
+                nursery.start_soon(send)
+        assert [a.coordinators[0].error_code for a in responses] == [ErrorCode.NONE] * 3
         assert [world.coordinator.runtime.is_ready(i) for i in range(3)] == [True] * 3
         (topic,) = world.created[0].topics
         assert (topic.num_partitions, topic.replication_factor) == (3, 1)

@@ -114,7 +114,7 @@ class GroupCoordinatorModel(GroupModel):
         elif not client.is_synced:
             self.begin_sync(client)
         else:
-            match self.group.standing_heartbeat(client.member_id, client.generation_id, instance_id=client.instance_id):
+            match self.group.cached_heartbeat(client.member_id, client.generation_id, instance_id=client.instance_id):
                 case ErrorCode.NONE:
                     return
                 case ErrorCode.REBALANCE_IN_PROGRESS:
@@ -195,7 +195,7 @@ class GroupCoordinatorModel(GroupModel):
         self.collect()
 
     @rule(at=clients_at)
-    def refuse_an_append(self, at: int) -> None:
+    def reject_an_append(self, at: int) -> None:
         """Simulate a full disk for this client's next request."""
         self.group.append_error = ErrorCode.KAFKA_STORAGE_ERROR
         self.poll(self.clients[at])
@@ -347,10 +347,10 @@ class GroupCoordinatorModel(GroupModel):
         for _ in range(40):
             self.group.advance(60_000)
         assert not self.group.shard._parked
-        unanswered = set(range(1, self.group._tokens + 1)) - self.group.answered
+        pending = set(range(1, self.group._tokens + 1)) - self.group.responded
         members = [m for g in self.group.machine.table.groups.values() for m in g.members.values()]
         assert not members
-        assert not {m for c in self.clients for m in (c.joining, c.syncing, *c.committing)} & unanswered
+        assert not {m for c in self.clients for m in (c.joining, c.syncing, *c.committing)} & pending
 
 
 TestGroupCoordinator = GroupCoordinatorModel.TestCase

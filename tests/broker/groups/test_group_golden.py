@@ -24,7 +24,7 @@ TOPIC_ID = uuid.UUID(int=0xABC)
 async def replay(name: str) -> list[Any]:
     broker = FakeBroker(image_of({TOPIC: (TOPIC_ID, 2), "__consumer_offsets": (uuid.UUID(int=2), 5)}))
     names: dict[str, Any] = {"g": "golden-group", "topic": TOPIC, "topic-id": TOPIC_ID}
-    answers: list[Any] = []
+    responses: list[Any] = []
     sent: dict[str, tuple[Send, trio.MemoryReceiveChannel[Any]]] = {}
     async with trio.open_nursery() as nursery:
         await nursery.start(broker.coordinator.runtime.run)
@@ -47,14 +47,14 @@ async def replay(name: str) -> list[Any]:
                     nursery.start_soon(call)
                     await trio.testing.wait_all_tasks_blocked()
                 case Receive(connection, keep):
-                    asked, receiver = sent[connection]
+                    requested, receiver = sent[connection]
                     with trio.fail_after(60):
                         response = await receiver.receive()
                     for kept, field in keep.items():
                         names[kept] = getattr(response, field)
-                    answers.append(settle_order(asked.api, plain(response, names), names))
+                    responses.append(settle_order(requested.api, plain(response, names), names))
         nursery.cancel_scope.cancel()
-    return answers
+    return responses
 
 
 @pytest.mark.parametrize("name", SCENARIOS)
@@ -62,8 +62,8 @@ def test_responses_match_kafka(name: str) -> None:
     async def main() -> list[Any]:
         return await replay(name)
 
-    answers = trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0.001))
+    responses = trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0.001))
     receives = [s for s in SCENARIOS[name] if isinstance(s, Receive)]
-    assert len(answers) == len(receives)
-    for number, (ours, kafkas) in enumerate(zip(answers, GOLDEN[name], strict=True)):
-        assert ours == kafkas, f"answer {number} of {name!r}"
+    assert len(responses) == len(receives)
+    for number, (ours, kafkas) in enumerate(zip(responses, GOLDEN[name], strict=True)):
+        assert ours == kafkas, f"response {number} of {name!r}"

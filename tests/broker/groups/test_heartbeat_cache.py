@@ -71,7 +71,7 @@ class World:
         self.lab.reply(request[0], RESPONSE)
         assert self.received() == RESPONSE
 
-    def is_answered(self) -> bool:
+    def has_response(self) -> bool:
         self.send(2)
         owed = self.owed()
         if owed:
@@ -89,8 +89,8 @@ def world(tmp_path: Path) -> Iterator[World]:
 
 def test_an_identical_request_is_served_from_the_cache_and_counted(world: World) -> None:
     world.cache_response()
-    assert world.is_answered()
-    assert world.is_answered()
+    assert world.has_response()
+    assert world.has_response()
     assert world.lab.plane.metrics()["answered"] == {int(ApiKey.HEARTBEAT): 2}
 
 
@@ -100,15 +100,15 @@ def test_a_different_request_is_forwarded_and_keeps_the_cached_response(world: W
     (request,) = world.owed()
     world.lab.reply(request[0], RESPONSE)
     world.received()
-    assert world.is_answered()
+    assert world.has_response()
 
 
 def test_cache_hits_are_reported_once_to_the_state_machine_on_request(world: World) -> None:
     world.cache_response()
     world.cache.report_heartbeats(MEMBER.partition)
     assert world.runtime.heard == []
-    world.is_answered()
-    world.is_answered()
+    world.has_response()
+    world.has_response()
     world.cache.report_heartbeats(MEMBER.partition + 1)
     assert world.runtime.heard == []
     world.cache.report_heartbeats(MEMBER.partition)
@@ -130,11 +130,11 @@ def test_a_withdrawn_response_is_not_served_and_the_state_machine_is_notified(
     world: World, withdraw: Callable[[World], None]
 ) -> None:
     world.cache_response()
-    assert world.is_answered()
+    assert world.has_response()
     withdraw(world)
     assert world.runtime.heard == [("group", "member")]
     assert len(world.cache) == 0
-    assert not world.is_answered()
+    assert not world.has_response()
 
 
 def test_withdrawing_other_groups_keeps_the_cached_response(world: World) -> None:
@@ -142,12 +142,12 @@ def test_withdrawing_other_groups_keeps_the_cached_response(world: World) -> Non
     world.cache.withdraw_groups(MEMBER.partition, ["other"])
     world.cache.withdraw_groups(MEMBER.partition + 1, ["group"])
     world.cache.withdraw_partition(MEMBER.partition + 1)
-    assert world.is_answered()
+    assert world.has_response()
 
 
 def test_a_closed_connection_reports_its_member(world: World) -> None:
     world.cache_response()
-    assert world.is_answered()
+    assert world.has_response()
     world.connection.on_closed(None)
     assert world.runtime.heard == [("group", "member")]
     assert len(world.cache) == 0
@@ -155,7 +155,7 @@ def test_a_closed_connection_reports_its_member(world: World) -> None:
 
 def test_each_connection_caches_one_response(world: World) -> None:
     world.cache_response()
-    world.is_answered()
+    world.has_response()
     world.send(3, b"newer")
     (request,) = world.owed()
     world.cache.add(MEMBER._replace(member_id="other"), world.connection, request, RESPONSE)
@@ -163,7 +163,7 @@ def test_each_connection_caches_one_response(world: World) -> None:
     assert world.runtime.heard == [("group", "member")]
     world.lab.reply(request[0], RESPONSE)
     world.received()
-    assert not world.is_answered()
+    assert not world.has_response()
 
 
 def test_an_invalid_response_cannot_be_cached(world: World) -> None:

@@ -256,7 +256,7 @@ def test_old_clients_may_request_a_custom_retention() -> None:
 
 def test_an_empty_group_without_offsets_is_removed_unless_a_member_is_pending() -> None:
     group = GroupContext()
-    member_id = group.ask_for_id(session_ms=1_800_000)
+    member_id = group.request_member_id(session_ms=1_800_000)
     group.advance(CHECK_MS)
     assert group.list() == {GROUP: "Empty"}
     group.leave(member_id)

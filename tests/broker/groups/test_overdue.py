@@ -17,7 +17,7 @@ CONSUMER_SESSION_MS = 45_000
 REBALANCE_MS = 30_000
 
 
-def refuse_for(group: GroupContext, ms: int) -> None:
+def reject_for(group: GroupContext, ms: int) -> None:
     """Simulate a full disk for the given time."""
     group.append_error = ErrorCode.KAFKA_STORAGE_ERROR
     group.advance(ms)
@@ -28,7 +28,7 @@ def refuse_for(group: GroupContext, ms: int) -> None:
 def test_a_silent_consumer_is_removed(sessions: int) -> None:
     group = ConsumerContext()
     settle(Consumer(group, "a"))
-    refuse_for(group, sessions * CONSUMER_SESSION_MS)
+    reject_for(group, sessions * CONSUMER_SESSION_MS)
     assert len(group.describe_consumers().members) == 1
     group.advance(CONSUMER_SESSION_MS)
     assert len(group.describe_consumers().members) == 0
@@ -37,7 +37,7 @@ def test_a_silent_consumer_is_removed(sessions: int) -> None:
 def test_a_silent_share_consumer_is_removed() -> None:
     group = ShareContext()
     group.enter("a")
-    refuse_for(group, CONSUMER_SESSION_MS)
+    reject_for(group, CONSUMER_SESSION_MS)
     group.advance(CONSUMER_SESSION_MS)
     shares = group.machine.table.shares.get(GROUP)
     assert shares is not None
@@ -75,7 +75,7 @@ def test_a_consumer_that_does_not_revoke_is_removed() -> None:
     for _ in range(2):
         group.stay("a", a.epoch)
         b.poll()
-        refuse_for(group, REBALANCE_MS // 2)
+        reject_for(group, REBALANCE_MS // 2)
     assert len(b.partitions) == 0
     for _ in range(2):
         group.stay("a", a.epoch)

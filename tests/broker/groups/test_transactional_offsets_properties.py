@@ -122,8 +122,8 @@ class TransactionalOffsetsModel(RuleBasedStateMachine):
     @rule(part=st.floats(0, 1))
     def let_go(self, part: float) -> None:
         """Advance the high watermark, not always to the log end."""
-        behind = len(self.group.entries) - self.group.high_watermark
-        self.group.commit(self.group.high_watermark + round(behind * part))
+        uncommitted = len(self.group.entries) - self.group.high_watermark
+        self.group.commit(self.group.high_watermark + round(uncommitted * part))
         self.group.holding = self.group.high_watermark < len(self.group.entries)
 
     @rule()

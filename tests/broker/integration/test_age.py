@@ -57,7 +57,7 @@ def use_once(broker: BrokerProcess | EmbeddedBroker, wire: Wire, number: int) ->
     member = Classic(wire, classic)
     assert member.beat() is ErrorCode.NONE
     leave = LeaveGroupRequest(group_id=classic, members=(MemberIdentity(member_id=member.member_id),))
-    assert wire.ask(ApiKey.LEAVE_GROUP, 5, leave).error_code is ErrorCode.NONE
+    assert wire.request(ApiKey.LEAVE_GROUP, 5, leave).error_code is ErrorCode.NONE
 
     consumer = Consumer(wire, modern, topic)
     consumer.beat()
@@ -73,7 +73,7 @@ def use_once(broker: BrokerProcess | EmbeddedBroker, wire: Wire, number: int) ->
 
     if number % 2:  # either order must clean up
         wire.delete(topic)
-    deleted = wire.ask(ApiKey.DELETE_GROUPS, 2, DeleteGroupsRequest(groups_names=(classic, modern, shared)))
+    deleted = wire.request(ApiKey.DELETE_GROUPS, 2, DeleteGroupsRequest(groups_names=(classic, modern, shared)))
     codes = {result.error_code for result in deleted.results}
     assert codes <= {ErrorCode.NONE, ErrorCode.GROUP_ID_NOT_FOUND}, deleted  # the periodic sweep may come first
     if not number % 2:
@@ -81,12 +81,12 @@ def use_once(broker: BrokerProcess | EmbeddedBroker, wire: Wire, number: int) ->
     # As in Kafka, a group's configuration outlives the group.
     unset = AlterableConfig(name="share.auto.offset.reset", config_operation=1, value=None)
     resource = AlterConfigsResource(resource_type=GROUP_CONFIGS, resource_name=shared, configs=(unset,))
-    wire.ask(ApiKey.INCREMENTAL_ALTER_CONFIGS, 1, IncrementalAlterConfigsRequest(resources=(resource,)))
+    wire.request(ApiKey.INCREMENTAL_ALTER_CONFIGS, 1, IncrementalAlterConfigsRequest(resources=(resource,)))
 
 
 def connect(broker: BrokerProcess | EmbeddedBroker) -> Wire:
     wire = Wire(broker.port)
-    wire.ask(ApiKey.FIND_COORDINATOR, 4, FindCoordinatorRequest(coordinator_keys=("any",)))
+    wire.request(ApiKey.FIND_COORDINATOR, 4, FindCoordinatorRequest(coordinator_keys=("any",)))
     return wire
 
 

@@ -61,7 +61,7 @@ def timestamps(wire: Wire, topic: str) -> list[int]:
 
 def joined(wire: Wire) -> HeartbeatRequest:
     """Join a new group as its only member, and return the heartbeat request."""
-    wire.ask(ApiKey.FIND_COORDINATOR, 4, FindCoordinatorRequest(coordinator_keys=("g",)))
+    wire.request(ApiKey.FIND_COORDINATOR, 4, FindCoordinatorRequest(coordinator_keys=("g",)))
     join = JoinGroupRequest(
         group_id="g",
         session_timeout_ms=6_000,
@@ -69,15 +69,15 @@ def joined(wire: Wire) -> HeartbeatRequest:
         protocol_type="consumer",
         protocols=(JoinGroupRequestProtocol(name="range", metadata=b"\0" * 10),),
     )
-    answer = wire.ask(ApiKey.JOIN_GROUP, 3, join)
+    response = wire.request(ApiKey.JOIN_GROUP, 3, join)
     sync = SyncGroupRequest(
         group_id="g",
-        member_id=answer.member_id,
-        generation_id=answer.generation_id,
-        assignments=(SyncGroupRequestAssignment(member_id=answer.member_id, assignment=b"all"),),
+        member_id=response.member_id,
+        generation_id=response.generation_id,
+        assignments=(SyncGroupRequestAssignment(member_id=response.member_id, assignment=b"all"),),
     )
-    assert wire.ask(ApiKey.SYNC_GROUP, 3, sync).error_code is ErrorCode.NONE
-    return HeartbeatRequest(group_id="g", generation_id=answer.generation_id, member_id=answer.member_id)
+    assert wire.request(ApiKey.SYNC_GROUP, 3, sync).error_code is ErrorCode.NONE
+    return HeartbeatRequest(group_id="g", generation_id=response.generation_id, member_id=response.member_id)
 
 
 def test_a_clock_jump_disrupts_no_client(tmp_path: Path, wrong_by_s: Path) -> None:
@@ -95,7 +95,7 @@ def test_a_clock_jump_disrupts_no_client(tmp_path: Path, wrong_by_s: Path) -> No
             for _ in range(5):
                 assert wire.produce("stamped", b"x").error_code is ErrorCode.NONE
                 count += 1
-                assert wire.ask(ApiKey.HEARTBEAT, 3, heartbeat).error_code is ErrorCode.NONE
+                assert wire.request(ApiKey.HEARTBEAT, 3, heartbeat).error_code is ErrorCode.NONE
             newest = timestamps(wire, "stamped")[-1]
             assert abs(newest / 1000 - (time.time() + wrong)) < 60, "records carry the clock's time, wrong as it is"
         assert len(timestamps(wire, "stamped")) == count
@@ -103,5 +103,5 @@ def test_a_clock_jump_disrupts_no_client(tmp_path: Path, wrong_by_s: Path) -> No
         broker.start()
         with Wire(broker.port) as again:
             assert len(timestamps(again, "stamped")) == count
-            wait_until(lambda: again.ask(ApiKey.HEARTBEAT, 3, heartbeat).error_code is ErrorCode.NONE, timeout_s=5)
+            wait_until(lambda: again.request(ApiKey.HEARTBEAT, 3, heartbeat).error_code is ErrorCode.NONE, timeout_s=5)
         assert "Traceback" not in broker.output_path.read_text()

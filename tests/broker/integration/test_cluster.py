@@ -24,10 +24,10 @@ from tests.kit.operating import PATIENT, active_controller, create_topic, wait_f
 from tests.kit.waiting import wait_until
 
 
-def asked(servers: str, ask: Callable[[Admin], Awaitable[Any]]) -> Any:
+def run_query(servers: str, query: Callable[[Admin], Awaitable[Any]]) -> Any:
     async def main() -> Any:
         async with Admin(servers) as admin:
-            return await ask(admin)
+            return await query(admin)
 
     return trio.run(main)
 
@@ -41,7 +41,7 @@ def cluster_id_of(node: BrokerProcess) -> str:
 
 def brokers_of(node: BrokerProcess) -> dict[int, int]:
     """Return the ports of all brokers in a node's metadata, by broker id."""
-    described = asked(node.bootstrap_servers, lambda admin: admin.describe_cluster())
+    described = run_query(node.bootstrap_servers, lambda admin: admin.describe_cluster())
     return {broker.node_id: broker.port for broker in described.brokers}
 
 
@@ -70,7 +70,7 @@ def test_new_nodes_form_one_cluster_and_discover_each_other(cluster: LocalCluste
     ids = {cluster_id_of(node) for node in cluster.nodes.values()}
     assert len(ids) == 1
     for node in cluster.nodes.values():
-        described = asked(node.bootstrap_servers, lambda admin: admin.describe_cluster())
+        described = run_query(node.bootstrap_servers, lambda admin: admin.describe_cluster())
         assert described.cluster_id in ids
         assert {(b.node_id, b.port) for b in described.brokers} == {(i, n.port) for i, n in cluster.nodes.items()}
 
@@ -82,7 +82,7 @@ def test_any_broker_accepts_controller_requests(cluster: LocalCluster) -> None:
     for node in cluster.nodes.values():
         wait_until(
             lambda node=node: (
-                {t.name for t in asked(node.bootstrap_servers, lambda admin: admin.topics.list_topics())}
+                {t.name for t in run_query(node.bootstrap_servers, lambda admin: admin.topics.list_topics())}
                 >= {"made-by-1", "made-by-2", "made-by-3"}
             )
         )
@@ -98,7 +98,7 @@ def test_the_controller_rejects_a_stale_broker_epoch(cluster: LocalCluster) -> N
     async def send() -> bytes:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(peer.run)
-            await peer.call(HELLO, encode_value(Hello(node_id=9, asks_for=controller_id)), timeout_s=30)
+            await peer.call(HELLO, encode_value(Hello(node_id=9, expected_node_id=controller_id)), timeout_s=30)
             outcome = await peer.call(CONTROLLER, b"BrokerHeartbeatRequest\n" + encode_value(heartbeat), timeout_s=30)
             nursery.cancel_scope.cancel()
         return outcome

@@ -127,14 +127,14 @@ def test_a_controller_applies_acls_to_admin_requests(tmp_path: Path) -> None:
     node = LocalCluster(tmp_path, brokers=1, settings=settings).nodes[1]
     node.settings |= {"process.roles": "controller", "listeners": node.settings["listeners"].split(",")[1]}
 
-    def refusal() -> ErrorCode | None:
+    def rejection() -> ErrorCode | None:
         # The node closes connections until it has loaded the ACLs.
         with Wire(node.port) as wire, contextlib.suppress(ClosedByBroker):
-            return wire.ask(ApiKey.UNREGISTER_BROKER, 0, UnregisterBrokerRequest(broker_id=9)).error_code
+            return wire.request(ApiKey.UNREGISTER_BROKER, 0, UnregisterBrokerRequest(broker_id=9)).error_code
         return None
 
     with node:
-        assert wait_until(refusal) is ErrorCode.CLUSTER_AUTHORIZATION_FAILED
+        assert wait_until(rejection) is ErrorCode.CLUSTER_AUTHORIZATION_FAILED
 
 
 @pytest.mark.soak

@@ -56,12 +56,12 @@ def requests_that_take_long() -> list[bytes]:
 def test_shutdown_under_load_is_clean_and_fast(tmp_path: Path) -> None:
     data_dir = tmp_path / "data"
     with BrokerProcess(data_dir, settings=SETTINGS) as broker:
-        everybody = clients(broker)
+        all_members = clients(broker)
         with Wire(broker.port) as wire:
             wire.create("empty")
-            for client in everybody:
+            for client in all_members:
                 client.prepare(wire)
-        for client in everybody:
+        for client in all_members:
             client.start()
         with contextlib.ExitStack() as stack:
             for request in requests_that_take_long() * 20:
@@ -74,13 +74,13 @@ def test_shutdown_under_load_is_clean_and_fast(tmp_path: Path) -> None:
         assert (data_dir / ".kafka_cleanshutdown").exists()
         broker.start()
         time.sleep(0.5)
-        for client in everybody:
+        for client in all_members:
             client.stop()
-        assert [client.failure for client in everybody if client.failure] == []
+        assert [client.failure for client in all_members if client.failure] == []
         with Wire(broker.port) as wire:
-            for client in everybody:
+            for client in all_members:
                 client.check(wire)
-        assert all(client.promises > 0 for client in everybody if not isinstance(client, Churn))
+        assert all(client.promises > 0 for client in all_members if not isinstance(client, Churn))
         assert "Traceback" not in broker.output_path.read_text()
 
 
@@ -97,13 +97,13 @@ def test_accepted_records_are_acknowledged_before_shutdown(tmp_path: Path) -> No
                 sock.sendall(request * 50)
             assert select.select(socks, [], [], 60)[0], "the broker has begun to accept records"
             assert broker.terminate() == 0
-            acknowledged = sum(answers_until_the_end(sock) for sock in socks)
+            acknowledged = sum(count_responses_until_closed(sock) for sock in socks)
         broker.start()
         with Wire(broker.port) as wire:
             assert wire.fetch("synced").high_watermark == acknowledged > 0
 
 
-def answers_until_the_end(sock: socket.socket) -> int:
+def count_responses_until_closed(sock: socket.socket) -> int:
     """Count the complete responses received before the connection closed."""
     received = bytearray()
     with contextlib.suppress(ConnectionResetError):

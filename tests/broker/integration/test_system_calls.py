@@ -117,8 +117,8 @@ def write_together(broker: BrokerProcess) -> None:
             data = TopicProduceData(name="together", partition_data=(PartitionProduceData(records=records),))
             wire.send(ApiKey.PRODUCE, 9, ProduceRequest(acks=-1, timeout_ms=10_000, topic_data=(data,)))
         for _ in range(APPENDS):
-            answer = wire.receive(ApiKey.PRODUCE, 9).responses[0].partition_responses[0]
-            assert answer.error_code is ErrorCode.NONE
+            response = wire.receive(ApiKey.PRODUCE, 9).responses[0].partition_responses[0]
+            assert response.error_code is ErrorCode.NONE
         assert wire.values("together") == [b"%d" % number for number in range(APPENDS)]
 
 

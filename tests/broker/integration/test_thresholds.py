@@ -195,7 +195,7 @@ def test_a_move_of_more_than_one_step_to_another_directory(tmp_path: Path) -> No
                 assert wire.produce("t", value).error_code is ErrorCode.NONE
             source, target = sorted(directories, key=lambda directory: not (directory / "t-0").exists())
             moved = AlterReplicaLogDir(path=str(target), topics=(AlterReplicaLogDirTopic(name="t", partitions=(0,)),))
-            wire.ask(ApiKey.ALTER_REPLICA_LOG_DIRS, 2, AlterReplicaLogDirsRequest(dirs=(moved,)))
+            wire.request(ApiKey.ALTER_REPLICA_LOG_DIRS, 2, AlterReplicaLogDirsRequest(dirs=(moved,)))
             wait_until(lambda: (target / "t-0").exists() and not (source / "t-0").exists())
         for wire in restarts(broker):
             assert wire.values("t") == values
@@ -244,7 +244,7 @@ def test_a_transaction_of_many_partitions_and_many_transactions_at_once(broker: 
 def test_producer_ids_beyond_a_block_never_repeat(broker: BrokerProcess) -> None:
     def allocate(wire: Wire) -> int:
         request = InitProducerIdRequest(transactional_id=None, transaction_timeout_ms=0)
-        return int(wait_until(lambda: wire.ask(ApiKey.INIT_PRODUCER_ID, 4, request).producer_id + 1, pause_s=0.01))
+        return int(wait_until(lambda: wire.request(ApiKey.INIT_PRODUCER_ID, 4, request).producer_id + 1, pause_s=0.01))
 
     with Wire(broker.port) as wire:
         ids = [allocate(wire) for _ in range(1_010)]

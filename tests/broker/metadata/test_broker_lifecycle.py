@@ -19,17 +19,17 @@ from ottla.errors import ErrorCode, KafkaError
 class Controller:
     """Returns scripted responses in order, and raises those that are errors."""
 
-    def __init__(self, *answers: object) -> None:
-        self.answers = list(answers)
-        self.asked: list[str] = []
+    def __init__(self, *responses: object) -> None:
+        self.responses = list(responses)
+        self.requested: list[str] = []
 
     async def handle(self, request: Any) -> Any:
         await trio.lowlevel.checkpoint()
-        self.asked.append("register" if isinstance(request, BrokerRegistrationRequest) else "heartbeat")
-        answer = self.answers.pop(0)
-        if isinstance(answer, Exception):
-            raise answer
-        return answer
+        self.requested.append("register" if isinstance(request, BrokerRegistrationRequest) else "heartbeat")
+        response = self.responses.pop(0)
+        if isinstance(response, Exception):
+            raise response
+        return response
 
 
 def start(controller: Controller) -> BrokerLifecycle:
@@ -48,7 +48,7 @@ def start(controller: Controller) -> BrokerLifecycle:
     return lifecycle
 
 
-def refused(code: ErrorCode) -> BrokerRegistrationResponse:
+def rejected(code: ErrorCode) -> BrokerRegistrationResponse:
     return BrokerRegistrationResponse(error_code=code)
 
 
@@ -57,7 +57,7 @@ SERVING = BrokerHeartbeatResponse(is_caught_up=True, is_fenced=False)
 
 
 def test_transient_errors_are_retried() -> None:
-    duplicate = refused(ErrorCode.DUPLICATE_BROKER_REGISTRATION)
+    duplicate = rejected(ErrorCode.DUPLICATE_BROKER_REGISTRATION)
     controller = Controller(duplicate, KafkaError(ErrorCode.NOT_CONTROLLER), duplicate, REGISTERED, SERVING)
     assert start(controller).broker_epoch == 5
 
@@ -72,7 +72,7 @@ def test_transient_errors_are_retried() -> None:
 def test_a_permanent_error_fails_startup(code: ErrorCode, text: str) -> None:
     """A remote controller returns only an error code; one in this process adds a message."""
     with pytest.raises(KafkaError, match=text):
-        start(Controller(refused(code)))
+        start(Controller(rejected(code)))
     with pytest.raises(KafkaError, match="said here"):
         start(Controller(KafkaError(code, "said here")))
 
@@ -86,4 +86,4 @@ def test_a_broker_that_is_unregistered_during_startup_registers_again() -> None:
     forgotten = BrokerHeartbeatResponse(error_code=ErrorCode.BROKER_ID_NOT_REGISTERED)
     controller = Controller(REGISTERED, forgotten, REGISTERED, SERVING)
     start(controller)
-    assert controller.asked == ["register", "heartbeat", "register", "heartbeat"]
+    assert controller.requested == ["register", "heartbeat", "register", "heartbeat"]

@@ -125,10 +125,10 @@ def test_a_broker_without_a_controller_disconnects_clients_only_if_others_may_le
     peers: Any = Peers(b2=two, b3=three)
     found: list[float] = []
 
-    async def refuses(broker: Any, _listener_name: str) -> bool:
+    async def rejects(broker: Any, _listener_name: str) -> bool:
         return bool(peers.states[broker.broker_id] == "dead")
 
-    monkeypatch.setattr(isolation, "refuses_connections", refuses)
+    monkeypatch.setattr(isolation, "refuses_connections", rejects)
     lifecycle: Any = SimpleNamespace(node_id=1, last_response_s=0.0, wait_response=trio.sleep_forever)
     metadata: Any = SimpleNamespace(
         config=SimpleNamespace(integer=lambda _key: 2_500),

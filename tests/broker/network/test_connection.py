@@ -32,26 +32,26 @@ class Dispatching:
 
     def __init__(
         self,
-        answer: Callable[[Connection, Any], Awaitable[Response]],
+        response: Callable[[Connection, Any], Awaitable[Response]],
         at_once: Callable[[Any], Response | PendingReply | NeedsTask] | None = None,
     ) -> None:
-        self._answer = answer
+        self._respond = response
         self._at_once = at_once
 
     def begin(self, _connection: Connection, request: Any) -> Response | PendingReply | NeedsTask:
         return NEEDS_TASK if self._at_once is None else self._at_once(request)
 
     async def __call__(self, connection: Connection, request: Any) -> Response:
-        return await self._answer(connection, request)
+        return await self._respond(connection, request)
 
 
-async def answer_ok(_connection: Connection, _request: Any) -> Response:
+async def respond_ok(_connection: Connection, _request: Any) -> Response:
     return b"ok"
 
 
 def run(
     scenario: Callable[[Connection, trio.Nursery], Awaitable[None]],
-    dispatch: Callable[[Connection, Any], Awaitable[Response]] = answer_ok,
+    dispatch: Callable[[Connection, Any], Awaitable[Response]] = respond_ok,
     at_once: Callable[[Any], Response | PendingReply | NeedsTask] | None = None,
 ) -> Notes:
     """Run `scenario` with a connection, and return its responses."""
@@ -76,12 +76,12 @@ def run(
     return notes
 
 
-async def ask(connection: Connection, _nursery: trio.Nursery) -> None:
+async def send_request(connection: Connection, _nursery: trio.Nursery) -> None:
     connection.on_request(REQUEST)
 
 
 def test_a_request_is_handled_by_a_task() -> None:
-    assert run(ask) == [(1, b"ok")]
+    assert run(send_request) == [(1, b"ok")]
 
 
 def test_an_immediate_response_needs_no_task() -> None:
@@ -102,10 +102,10 @@ def test_a_rejection_or_a_bug_closes_the_connection_without_stopping_the_broker(
     async def refuse(_connection: Connection, _request: Any) -> Response:
         return CloseConnection("no")
 
-    assert run(ask, refuse) == ["no"]
-    assert run(ask, at_once=lambda _request: CloseConnection("no")) == ["no"]
-    assert run(ask, bug_in_task) == ["internal error"]
-    assert run(ask, at_once=bug) == ["internal error"]
+    assert run(send_request, refuse) == ["no"]
+    assert run(send_request, at_once=lambda _request: CloseConnection("no")) == ["no"]
+    assert run(send_request, bug_in_task) == ["internal error"]
+    assert run(send_request, at_once=bug) == ["internal error"]
 
 
 def test_a_deferred_response_needs_no_task() -> None:
@@ -127,8 +127,8 @@ def test_a_disconnect_cancels_the_pending_response() -> None:
         connection.on_request(JOIN)
         connection.on_closed(None)
 
-    assert run(scenario, at_once=lambda _request: PendingReply(lambda: dropped.append("answer"))) == []
-    assert dropped == ["answer"]
+    assert run(scenario, at_once=lambda _request: PendingReply(lambda: dropped.append("response"))) == []
+    assert dropped == ["response"]
 
 
 def test_a_bug_in_a_deferred_response_closes_the_connection_without_raising_to_the_completer() -> None:

@@ -32,7 +32,7 @@ def dispatcher_of(api: ApiKey, handler: Handler, metrics: Metrics) -> Dispatcher
     return Dispatcher(handlers, OPEN, OPEN, metrics)
 
 
-def answer(outcome: Any, *, api: ApiKey = ApiKey.HEARTBEAT, version: int = 4) -> Response:
+def response_to(outcome: Any, *, api: ApiKey = ApiKey.HEARTBEAT, version: int = 4) -> Response:
     """Call a handler of `api` that returns `outcome`, or raises it if it is an exception."""
 
     async def handler(_context: Any, _request: Any) -> Any:
@@ -52,21 +52,21 @@ def heartbeat_code(found: Response | PendingReply | NeedsTask) -> ErrorCode:
 
 
 def test_a_kafka_error_becomes_the_response_error_code() -> None:
-    found = answer(KafkaError(ErrorCode.NOT_COORDINATOR))
+    found = response_to(KafkaError(ErrorCode.NOT_COORDINATOR))
     assert heartbeat_code(found) is ErrorCode.NOT_COORDINATOR
 
 
 def test_a_bug_becomes_an_unknown_server_error() -> None:
-    assert heartbeat_code(answer(RuntimeError("a bug"))) is ErrorCode.UNKNOWN_SERVER_ERROR
+    assert heartbeat_code(response_to(RuntimeError("a bug"))) is ErrorCode.UNKNOWN_SERVER_ERROR
 
 
 def test_a_bug_closes_the_connection_if_the_response_has_no_error_field() -> None:
-    found = answer(RuntimeError("a bug"), api=ApiKey.DESCRIBE_LOG_DIRS, version=1)
+    found = response_to(RuntimeError("a bug"), api=ApiKey.DESCRIBE_LOG_DIRS, version=1)
     assert isinstance(found, CloseConnection)
 
 
 def test_an_unencodable_response_closes_the_connection() -> None:
-    assert isinstance(answer(HeartbeatResponse(throttle_time_ms=2**40)), CloseConnection)
+    assert isinstance(response_to(HeartbeatResponse(throttle_time_ms=2**40)), CloseConnection)
 
 
 def test_a_failure_includes_its_message_if_the_response_has_a_field_for_it() -> None:
@@ -132,10 +132,10 @@ def test_a_synchronous_handler_may_defer_its_response() -> None:
     quick = Quick(later)
     assert quick.begin() is later
     assert quick.metrics.apis[ApiKey.HEARTBEAT].requests == 1
-    answers: list[Response] = []
-    later.then(lambda get: answers.append(get()))
+    responses: list[Response] = []
+    later.then(lambda get: responses.append(get()))
     later.complete(fail)
-    assert heartbeat_code(answers[0]) is ErrorCode.NOT_COORDINATOR
+    assert heartbeat_code(responses[0]) is ErrorCode.NOT_COORDINATOR
     assert quick.metrics.apis[ApiKey.HEARTBEAT].errors == 1
 
 

@@ -104,14 +104,14 @@ def test_produce_has_a_result_for_each_partition(lab: NativeLab, seed: int) -> N
             expected.append((topic, index, code, base_offset))
         wanted.append(TopicProduceData(**topic_fields(lab, topic, version), partition_data=tuple(data)))
     request = ProduceRequest(acks=rng.choice((1, -1)), timeout_ms=30_000, topic_data=tuple(wanted))
-    response = lab.ask(ApiKey.PRODUCE, version, request)
+    response = lab.request(ApiKey.PRODUCE, version, request)
     assert response.throttle_time_ms == 0
-    answered = [
+    responses = [
         (name_of(lab, topic, version), partition.index, partition.error_code, partition.base_offset)
         for topic in response.responses
         for partition in topic.partition_responses
     ]
-    assert answered == expected
+    assert responses == expected
     for topic in response.responses:
         for partition in topic.partition_responses:
             check_success(partition, version)
@@ -133,7 +133,7 @@ def test_invalid_records_are_identified_from_version_8_on(lab: NativeLab, versio
     data = TopicProduceData(
         **topic_fields(lab, "b", version), partition_data=(PartitionProduceData(index=0, records=batch),)
     )
-    response = lab.ask(ApiKey.PRODUCE, version, ProduceRequest(acks=-1, timeout_ms=1000, topic_data=(data,)))
+    response = lab.request(ApiKey.PRODUCE, version, ProduceRequest(acks=-1, timeout_ms=1000, topic_data=(data,)))
     (partition,) = response.responses[0].partition_responses
     assert partition.error_code is ErrorCode.INVALID_RECORD
     assert [error.batch_index for error in partition.record_errors] == ([1, 3] if version >= 8 else [])
@@ -240,28 +240,28 @@ def check_fetch(lab: NativeLab, logs: dict[tuple[str, int], Log], rng: Random, v
         session_id=0,
         session_epoch=-1,
     )
-    response = lab.ask(ApiKey.FETCH, version, request)
+    response = lab.request(ApiKey.FETCH, version, request)
     assert (response.throttle_time_ms, response.error_code, response.session_id) == (0, ErrorCode.NONE, 0)
     assert [name_of(lab, topic, version) for topic in response.responses] == [*wanted]
     left_bytes, is_first = max_bytes, True
     for topic in response.responses:
         name = name_of(lab, topic, version)
         assert [partition.partition_index for partition in topic.partitions] == [p.partition for p in wanted[name]]
-        for asked, partition in zip(wanted[name], topic.partitions, strict=True):
-            error = expected_error(logs, name, asked, version)
+        for requested, partition in zip(wanted[name], topic.partitions, strict=True):
+            error = expected_error(logs, name, requested, version)
             if error is not None:
                 assert (partition.error_code, partition.high_watermark, partition.records) == (error, -1, b"")
                 continue
-            log = logs[name, asked.partition]
-            limit = min(asked.partition_max_bytes, left_bytes)
-            may_wait = IS_ALWAYS_COLD and not is_first and left_bytes < asked.partition_max_bytes
+            log = logs[name, requested.partition]
+            limit = min(requested.partition_max_bytes, left_bytes)
+            may_wait = IS_ALWAYS_COLD and not is_first and left_bytes < requested.partition_max_bytes
             if partition.records or not may_wait:
-                check_records(log.from_offset(asked.fetch_offset), partition.records or b"", limit, is_first)
+                check_records(log.from_offset(requested.fetch_offset), partition.records or b"", limit, is_first)
             left_bytes = max(0, left_bytes - len(partition.records or b""))
             is_first = is_first and not partition.records
             check_offsets(log, partition, version, isolation_level)
-            told = partition.diverging_epoch.end_offset
-            assert told == (log.end_offset if diverges(log, asked, version) else -1)
+            reported = partition.diverging_epoch.end_offset
+            assert reported == (log.end_offset if diverges(log, requested, version) else -1)
 
 
 INDEX_INTERVAL_BYTES = 4096
@@ -306,7 +306,7 @@ def test_a_diverging_epoch_is_reported_from_version_12_on(lab: NativeLab, versio
     lab.partitions["a", 0].append_batch(build_batch([(b"k", b"v", wall_ms(), [])] * 3), wall_ms=wall_ms())
     fields = topic_fields(lab, "a", version)
     topic = FetchTopic(**({"topic": "a"} if "name" in fields else fields), partitions=(wanted,))
-    response = lab.ask(ApiKey.FETCH, version, FetchRequest(max_wait_ms=0, topics=(topic,)))
+    response = lab.request(ApiKey.FETCH, version, FetchRequest(max_wait_ms=0, topics=(topic,)))
     (partition,) = response.responses[0].partitions
     assert (partition.error_code, partition.records) == (ErrorCode.NONE, b"")
     assert (partition.diverging_epoch.epoch, partition.diverging_epoch.end_offset) == (0, end_offset)
@@ -318,7 +318,7 @@ def test_a_stale_leader_epoch_returns_the_current_leader_from_version_16_on(lab:
     fields = topic_fields(lab, "a", version)
     wanted = FetchPartition(partition=0, current_leader_epoch=2, partition_max_bytes=100)
     topic = FetchTopic(**({"topic": "a"} if "name" in fields else fields), partitions=(wanted,))
-    response = lab.ask(ApiKey.FETCH, version, FetchRequest(max_wait_ms=0, topics=(topic,)))
+    response = lab.request(ApiKey.FETCH, version, FetchRequest(max_wait_ms=0, topics=(topic,)))
     (partition,) = response.responses[0].partitions
     assert partition.error_code is ErrorCode.FENCED_LEADER_EPOCH
     leader = partition.current_leader

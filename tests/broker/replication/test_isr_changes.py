@@ -38,7 +38,7 @@ class Plane:
     def __init__(self) -> None:
         self.readable, self.writable = os.pipe()
         self.proposals: list[Any] = []
-        self.told: list[Any] = []
+        self.reported: list[Any] = []
         self.settled = trio.Event()
 
     def propose(self, topic: str = "t") -> None:
@@ -54,19 +54,19 @@ class Plane:
         taken, self.proposals = self.proposals, []
         return taken
 
-    def reject_isr_change(self, *refused: Any) -> None:
-        self.told.append(("refused", *refused))
+    def reject_isr_change(self, *rejected: Any) -> None:
+        self.reported.append(("refused", *rejected))
         self.settled.set()
 
     def lead(
         self, topic: str, partitions: Sequence[int], *, isr: Sequence[int], partition_epoch: int, **_: Any
     ) -> None:
-        self.told += [("lead", topic, partition, tuple(isr), partition_epoch) for partition in partitions]
+        self.reported += [("lead", topic, partition, tuple(isr), partition_epoch) for partition in partitions]
         self.settled.set()
 
 
 def outcome(
-    *answers: ErrorCode, topic: str = "t", is_made_again: bool = False, directory: uuid.UUID = DISK, min_isr: int = 1
+    *responses: ErrorCode, topic: str = "t", is_made_again: bool = False, directory: uuid.UUID = DISK, min_isr: int = 1
 ) -> tuple[list[Any], int]:
     """Return the outcome reported to the data plane and the number of requests, given these responses."""
     image = MetadataDelta().replay_all(
@@ -92,24 +92,24 @@ def outcome(
         )
         records = (RemoveTopicRecord(topic_id=TOPIC), TopicRecord(name="t", topic_id=other), partition)
         later = MetadataDelta(found).replay_all(records).image(offset=4, epoch=1)
-    asked: list[AlterPartitionRequest] = []
+    requested: list[AlterPartitionRequest] = []
     last = trio.Event()
 
     class Controller:
         async def handle(self, request: AlterPartitionRequest) -> AlterPartitionResponse:
-            asked.append(request)
-            code = answers[len(asked) - 1]
-            if len(asked) == len(answers):
+            requested.append(request)
+            code = responses[len(requested) - 1]
+            if len(requested) == len(responses):
                 last.set()
             if code is ErrorCode.NETWORK_EXCEPTION:
                 raise KafkaError(code)
             wanted = request.topics[0].partitions[0]
             assert [(each.broker_id, each.broker_epoch) for each in wanted.new_isr_with_epochs] == [(1, 10), (2, 20)]
-            answer = AlterPartitionResponsePartitionData(
+            response = AlterPartitionResponsePartitionData(
                 error_code=code, leader_id=1, leader_epoch=3, isr=(1, 2), partition_epoch=8
             )
             return AlterPartitionResponse(
-                topics=(AlterPartitionResponseTopicData(topic_id=TOPIC, partitions=(answer,)),)
+                topics=(AlterPartitionResponseTopicData(topic_id=TOPIC, partitions=(response,)),)
             )
 
     async def main() -> list[Any]:
@@ -120,14 +120,14 @@ def outcome(
             Controller(),
             node_id=1,
             broker_epoch=lambda: 10,
-            image=lambda: later if asked else found,
+            image=lambda: later if requested else found,
             config=lambda: config,
         )
         with trio.fail_after(20):
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(changes.run)
                 plane.propose(topic)
-                if answers:
+                if responses:
                     await last.wait()
                     await trio.sleep(0.01)
                 else:
@@ -135,10 +135,10 @@ def outcome(
                 nursery.cancel_scope.cancel()
         os.close(plane.readable)
         os.close(plane.writable)
-        told: list[Any] = plane.told
-        return told
+        reported: list[Any] = plane.reported
+        return reported
 
-    return trio.run(main), len(asked)
+    return trio.run(main), len(requested)
 
 
 def test_an_approved_isr_change_applies_immediately() -> None:
@@ -146,8 +146,8 @@ def test_an_approved_isr_change_applies_immediately() -> None:
 
 
 def test_a_request_to_a_lost_or_stale_controller_is_retried() -> None:
-    answers = (ErrorCode.NETWORK_EXCEPTION, ErrorCode.NOT_CONTROLLER, ErrorCode.NONE)
-    assert outcome(*answers) == ([("lead", "t", 0, (1, 2), 8)], 3)
+    responses = (ErrorCode.NETWORK_EXCEPTION, ErrorCode.NOT_CONTROLLER, ErrorCode.NONE)
+    assert outcome(*responses) == ([("lead", "t", 0, (1, 2), 8)], 3)
 
 
 def test_the_old_isr_applies_only_if_the_change_definitely_failed() -> None:

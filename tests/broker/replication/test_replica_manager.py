@@ -278,16 +278,16 @@ def topic(name: str, topic_id: uuid.UUID) -> tuple[MetadataRecord, ...]:
     return TopicRecord(name=name, topic_id=topic_id), partition_record(0, topic_id)
 
 
-class Asking:
+class PendingCommit:
     """A change requested concurrently with others, which records its completion."""
 
     def __init__(self, nursery: trio.Nursery, commit: Any, *records: MetadataRecord) -> None:
-        self.is_answered = False
-        nursery.start_soon(self._ask, commit, records)
+        self.has_response = False
+        nursery.start_soon(self._request, commit, records)
 
-    async def _ask(self, commit: Any, records: Any) -> None:
+    async def _request(self, commit: Any, records: Any) -> None:
         await commit(*records)
-        self.is_answered = True
+        self.has_response = True
 
 
 def test_a_disk_that_stalls_during_an_open_blocks_no_other_partition() -> None:
@@ -297,7 +297,7 @@ def test_a_disk_that_stalls_during_an_open_blocks_no_other_partition() -> None:
         await commit(*topic("before", uuid.UUID(int=9)))
         disk = plane.stall("slow")
         async with trio.open_nursery() as nursery:
-            slow = Asking(nursery, commit, *topic("slow", TOPIC))
+            slow = PendingCommit(nursery, commit, *topic("slow", TOPIC))
             await trio.testing.wait_all_tasks_blocked()
             await commit(*topic("fast", NAMESAKE))
             assert ("fast", 0) in plane.served
@@ -305,11 +305,11 @@ def test_a_disk_that_stalls_during_an_open_blocks_no_other_partition() -> None:
             assert plane.unavailable == [("slow", 0, TOPIC.bytes)]
             assert publisher.missing_error("slow", 0) is ErrorCode.KAFKA_STORAGE_ERROR
             await commit(ConfigRecord(resource_type=2, resource_name="slow", name="retention.ms", value="5"))
-            raised = Asking(nursery, commit, PartitionChangeRecord(partition_id=0, topic_id=TOPIC, leader=NODE))
+            raised = PendingCommit(nursery, commit, PartitionChangeRecord(partition_id=0, topic_id=TOPIC, leader=NODE))
             await trio.testing.wait_all_tasks_blocked()
             await commit(RemoveTopicRecord(topic_id=NAMESAKE))
-            assert not slow.is_answered
-            assert not raised.is_answered
+            assert not slow.has_response
+            assert not raised.has_response
             plane.calls.clear()
             disk.set()
         # The request completed, and the changes made meanwhile are in effect.
@@ -331,15 +331,15 @@ def test_a_topic_that_is_deleted_and_recreated_while_its_disk_stalls() -> None:
         plane.calls.clear()
         disk = plane.stall("t")
         async with trio.open_nursery() as nursery:
-            first = Asking(nursery, commit, *topic("t", TOPIC))
+            first = PendingCommit(nursery, commit, *topic("t", TOPIC))
             await trio.sleep(10)
             await commit(RemoveTopicRecord(topic_id=TOPIC))
             assert publisher.missing_error("t", 0) is ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
-            second = Asking(nursery, commit, *topic("t", NAMESAKE))
+            second = PendingCommit(nursery, commit, *topic("t", NAMESAKE))
             await trio.sleep(10)
             assert publisher.image.topic("t") is not None
-            assert not first.is_answered
-            assert not second.is_answered
+            assert not first.has_response
+            assert not second.has_response
             assert plane.calls == []
             disk.set()
         assert [call[:2] for call in plane.calls] == [("create", "t"), ("delete", "t"), ("create", "t")]
@@ -354,14 +354,14 @@ def test_a_disk_that_stalls_during_a_delete_blocks_only_the_recreated_topic() ->
         await commit(*topic("t", TOPIC))
         disk = plane.stall("t")
         async with trio.open_nursery() as nursery:
-            deleting = Asking(nursery, commit, RemoveTopicRecord(topic_id=TOPIC))
+            deleting = PendingCommit(nursery, commit, RemoveTopicRecord(topic_id=TOPIC))
             await trio.sleep(10)
             assert publisher.image.topic("t") is None
-            making = Asking(nursery, commit, *topic("t", NAMESAKE))
+            making = PendingCommit(nursery, commit, *topic("t", NAMESAKE))
             await trio.sleep(10)
             await commit(*topic("fast", uuid.UUID(int=9)))
-            assert not deleting.is_answered
-            assert not making.is_answered
+            assert not deleting.has_response
+            assert not making.has_response
             assert plane.served.keys() == {("fast", 0)}
             disk.set()
         assert plane.served["t", 0].topic_id == NAMESAKE.bytes
@@ -381,14 +381,14 @@ def test_a_recreated_topic_waits_for_every_partition_of_its_predecessor(stalls_a
                 await commit(*first)
             disk = plane.stall("t")
             if stalls_at == "opening":
-                Asking(nursery, commit, *first)
+                PendingCommit(nursery, commit, *first)
                 await trio.sleep(10)
-            Asking(nursery, commit, RemoveTopicRecord(topic_id=TOPIC))
+            PendingCommit(nursery, commit, RemoveTopicRecord(topic_id=TOPIC))
             await trio.sleep(10)
             del plane.disks["t"]  # the new topic's disk is not stalled
-            second = Asking(nursery, commit, *topic("t", NAMESAKE))
+            second = PendingCommit(nursery, commit, *topic("t", NAMESAKE))
             await trio.sleep(10)
-            has_waited = ("t", 0) not in plane.served and not second.is_answered
+            has_waited = ("t", 0) not in plane.served and not second.has_response
             disk.set()
         assert has_waited
         assert plane.served.keys() == {("before", 0), ("t", 0)}
@@ -407,7 +407,7 @@ def test_a_replica_that_moves_before_a_stalled_disk_has_deleted_it_follows_the_l
         disk = plane.stall("t")
         async with trio.open_nursery() as nursery:
             for to in moves:
-                Asking(nursery, commit, *(move(index, to) for index in range(3)))
+                PendingCommit(nursery, commit, *(move(index, to) for index in range(3)))
                 await trio.sleep(10)
             disk.set()
         assert plane.served.keys() == {("t", index) for index in range(3) if moves[-1] == NODE}

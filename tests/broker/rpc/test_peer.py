@@ -25,22 +25,22 @@ class Node:
         self.listening = socket.create_server(("127.0.0.1", 0))
         self.listening.setblocking(False)
         self.address = self.listening.getsockname()
-        self.told: list[bytes] = []
-        self.may_answer = trio.Event()
+        self.reported: list[bytes] = []
+        self.may_respond = trio.Event()
         self.closed = 0
 
     def serve(self, caller: Caller, request: RequestFrame) -> Coroutine[Any, Any, bytes | None] | None:
         if request.key == TELL:
-            self.told.append(request.body)
+            self.reported.append(request.body)
             return None
         if request.key == CLOSE:
             caller.close("asked to")
             return None
-        return self._answer(request)
+        return self._respond(request)
 
-    async def _answer(self, request: RequestFrame) -> bytes:
+    async def _respond(self, request: RequestFrame) -> bytes:
         if request.key == WAIT:
-            await self.may_answer.wait()
+            await self.may_respond.wait()
         return response_frame(request.correlation_id, request.body)
 
     def on_closed(self, _: Caller) -> None:
@@ -64,15 +64,15 @@ def with_peer(work: Callable[[Node, Peer], Awaitable[None]], **options: Any) -> 
 def test_a_waiting_request_blocks_no_other() -> None:
     async def work(node: Node, peer: Peer) -> None:
         async with trio.open_nursery() as nursery:
-            answers: list[bytes] = []
+            responses: list[bytes] = []
 
-            async def ask(key: int, body: bytes) -> None:
-                answers.append(await peer.call(key, body, timeout_s=10))
+            async def send(key: int, body: bytes) -> None:
+                responses.append(await peer.call(key, body, timeout_s=10))
 
-            nursery.start_soon(ask, WAIT, b"slow")
-            await ask(ECHO, b"quick" * 100_000)
-            node.may_answer.set()
-        assert [len(answer) for answer in answers] == [500_000, 4]
+            nursery.start_soon(send, WAIT, b"slow")
+            await send(ECHO, b"quick" * 100_000)
+            node.may_respond.set()
+        assert [len(response) for response in responses] == [500_000, 4]
 
     with_peer(work)
 
@@ -107,7 +107,7 @@ def test_one_way_messages_arrive_in_order() -> None:
         for number in range(1000):
             assert peer.send_nowait(TELL, b"%d" % number)
         await peer.call(ECHO, b"", timeout_s=10)
-        assert node.told == [b"%d" % number for number in range(1000)]
+        assert node.reported == [b"%d" % number for number in range(1000)]
 
     with_peer(work)
 

@@ -28,8 +28,8 @@ from tests.kit.scram import ScramClient
 
 
 def server(mechanism: str, users: dict[str, ScramCredential], *, is_token: bool = False) -> ScramServer:
-    def look_up(name: str, asks_for_token: bool) -> ScramCredential:
-        assert asks_for_token is is_token
+    def look_up(name: str, requests_token: bool) -> ScramCredential:
+        assert requests_token is is_token
         return users.get(name) or unknown_credential(
             mechanism, name, like=ScramCredential(salt=bytes(20), stored_key=b"", server_key=b"secret", iterations=4096)
         )
@@ -67,17 +67,17 @@ def test_scram_accepts_the_password_and_proves_the_server_identity(mechanism: st
 def test_our_client_proves_the_password_and_has_the_server_prove_it(mechanism: str) -> None:
     to = server(mechanism, {"a,b": credential(mechanism, "päss")})
     client = ScramClient(mechanism, "a,b", "päss", nonce="x")
-    answer = to.respond(client.prove(to.respond(client.begin())))
-    client.check(answer)
+    response = to.respond(client.prove(to.respond(client.begin())))
+    client.check(response)
     with pytest.raises(AuthenticationFailed):
-        client.check(answer[:-1])
+        client.check(response[:-1])
 
 
 def test_an_unknown_user_gets_the_same_challenge_each_time() -> None:
     first = b"n,,n=nobody,r=x"
-    answers = {server("SCRAM-SHA-256", {}).respond(first) for _ in range(3)}
-    assert len(answers) == 1
-    assert b",i=4096" in answers.pop()
+    responses = {server("SCRAM-SHA-256", {}).respond(first) for _ in range(3)}
+    assert len(responses) == 1
+    assert b",i=4096" in responses.pop()
 
 
 @pytest.mark.parametrize(
@@ -146,9 +146,9 @@ def test_jaas_is_read_as_java_writes_it() -> None:
     ],
 )
 def test_invalid_jaas_is_rejected_without_echoing_it(text: str) -> None:
-    with pytest.raises(InvalidLogin) as refused:
+    with pytest.raises(InvalidLogin) as rejected:
         parse_login(text)
-    assert "secret" not in str(refused.value)
+    assert "secret" not in str(rejected.value)
 
 
 def test_certificate_names_follow_the_mapping_rules() -> None:

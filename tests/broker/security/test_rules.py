@@ -47,8 +47,8 @@ def by_ann(api: ApiKey, version: int) -> AuthorizationContext:
     ("topic", "code"), [("open", ErrorCode.NONE), ("hidden", ErrorCode.TOPIC_AUTHORIZATION_FAILED)]
 )
 def test_a_streams_group_does_not_reveal_topics(topic: str, code: ErrorCode) -> None:
-    asked = by_ann(ApiKey.STREAMS_GROUP_DESCRIBE, 0)
-    verdict = rule_of(asked.api)(asked, streams.StreamsGroupDescribeRequest(group_ids=("open",)))
+    response = by_ann(ApiKey.STREAMS_GROUP_DESCRIBE, 0)
+    verdict = rule_of(response.api)(response, streams.StreamsGroupDescribeRequest(group_ids=("open",)))
     topology = streams.Topology(subtopologies=(streams.Subtopology(source_topics=(topic,)),))
     (group,) = verdict.finish(
         streams.StreamsGroupDescribeResponse(groups=(streams.DescribedGroup(group_id="open", topology=topology),))

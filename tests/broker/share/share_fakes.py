@@ -58,12 +58,12 @@ class World:
         self.batches: tuple[read_share_group_state.StateBatch, ...] = ()
         self.written_by = 3
         """The epoch of the leader that has written the state."""
-        self.begun_anew: list[initialize_share_group_state.PartitionData] = []
+        self.restarted: list[initialize_share_group_state.PartitionData] = []
         self.read_error = self.write_error = ErrorCode.NONE
         self.reads: list[read_share_group_state.PartitionData] = []
         self.writes: list[write_share_group_state.PartitionData] = []
-        self.may_answer = trio.Event()
-        self.may_answer.set()
+        self.may_respond = trio.Event()
+        self.may_respond.set()
         self.partitions = SharePartitions(cast(Any, self), cast(Any, self), node_id=1, image=lambda: self.image)
         self.quiet: dict[int, FakePartition] = {}
 
@@ -89,7 +89,7 @@ class World:
         self, request: initialize_share_group_state.InitializeShareGroupStateRequest
     ) -> Any:
         (data,) = request.topics[0].partitions
-        self.begun_anew.append(data)
+        self.restarted.append(data)
         self.start_offset, self.batches, self.written_by = data.start_offset, (), 3
         found = initialize_share_group_state.PartitionResult(partition=0)
         result = initialize_share_group_state.InitializeStateResult(topic_id=TOPIC, partitions=(found,))
@@ -104,7 +104,7 @@ class World:
             state_epoch=len(self.reads),
             state_batches=self.batches,
         )
-        await self.may_answer.wait()
+        await self.may_respond.wait()
         result = read_share_group_state.ReadStateResult(topic_id=TOPIC, partitions=(found,))
         return read_share_group_state.ReadShareGroupStateResponse(results=(result,))
 
@@ -122,14 +122,14 @@ class World:
             )
             for one in self.writes[-1].state_batches
         )
-        await self.may_answer.wait()
+        await self.may_respond.wait()
         found = write_share_group_state.PartitionResult(partition=0, error_code=self.write_error)
         result = write_share_group_state.WriteStateResult(topic_id=TOPIC, partitions=(found,))
         return write_share_group_state.WriteShareGroupStateResponse(results=(result,))
 
     def stall(self) -> None:
-        """Block the share coordinator's responses until `may_answer` is set."""
-        self.may_answer = trio.Event()
+        """Block the share coordinator's responses until `may_respond` is set."""
+        self.may_respond = trio.Event()
 
     async def load(self, settings: ShareGroupSettings = SETTINGS) -> LedSharePartition:
         return await self.partitions.load(KEY, settings)

@@ -86,9 +86,9 @@ def test_a_failed_write_that_was_persisted_revives_no_record() -> None:
 def test_a_new_start_offset_is_written_to_the_coordinator() -> None:
     assert SharePartition(SETTINGS, 7).next_write() is None
     machine = SharePartition(SETTINGS, 7, is_start_new=True)
-    told = write(machine)
-    assert (told.start_offset, told.batches) == (7, ())
-    machine.on_written(told, is_kept=False, now_ms=0)
+    reported = write(machine)
+    assert (reported.start_offset, reported.batches) == (7, ())
+    machine.on_written(reported, is_kept=False, now_ms=0)
     assert machine.next_write() is None, "not at once"
     deadline_ms = machine.next_deadline_ms()
     assert deadline_ms is not None
@@ -216,9 +216,9 @@ def test_the_first_invalid_acknowledgement_determines_the_error() -> None:
         ((own, beyond), ErrorCode.INVALID_REQUEST),
         ((own, own), ErrorCode.INVALID_RECORD_STATE),
     ):
-        with pytest.raises(KafkaError) as refused:
+        with pytest.raises(KafkaError) as rejected:
             machine.acknowledge("m", said, 0)
-        assert refused.value.code is error
+        assert rejected.value.code is error
         assert list(machine.runs()) == before, "all of it or nothing"
 
 
@@ -236,16 +236,16 @@ def test_a_record_with_a_renewed_lock_may_be_acknowledged_again() -> None:
     deadlines = {run.deadline_ms - SETTINGS.record_lock_duration_ms for run in machine.runs() if run.last_offset < 2}
     assert deadlines == {9}
     accepted = Acknowledgement(0, 1, (AcknowledgeType.RENEW, AcknowledgeType.ACCEPT))
-    with pytest.raises(KafkaError) as refused:
+    with pytest.raises(KafkaError) as rejected:
         machine.acknowledge("m", (accepted, Acknowledgement(1, 1, (AcknowledgeType.RENEW,))), 9)
-    assert refused.value.code is ErrorCode.INVALID_RECORD_STATE
+    assert rejected.value.code is ErrorCode.INVALID_RECORD_STATE
 
 
 def test_an_unacquired_record_cannot_be_acknowledged() -> None:
     """As in Kafka 4.3.1: this fails as an unacquired record, not as an offset beyond the end."""
-    with pytest.raises(KafkaError) as refused:
+    with pytest.raises(KafkaError) as rejected:
         SharePartition(SETTINGS, 3).acknowledge("m", (Acknowledgement(3, 3, (AcknowledgeType.ACCEPT,)),), 0)
-    assert refused.value.code is ErrorCode.INVALID_RECORD_STATE
+    assert rejected.value.code is ErrorCode.INVALID_RECORD_STATE
 
 
 def test_offsets_below_the_start_may_be_acknowledged_repeatedly() -> None:
@@ -279,9 +279,9 @@ def test_acknowledgements_in_a_request_must_be_ascending(
     if not is_refused:
         check_acknowledgements(said, may_renew=False)
         return
-    with pytest.raises(KafkaError) as refused:
+    with pytest.raises(KafkaError) as rejected:
         check_acknowledgements(said, may_renew=False)
-    assert refused.value.code is ErrorCode.INVALID_REQUEST
+    assert rejected.value.code is ErrorCode.INVALID_REQUEST
 
 
 def test_individual_acknowledgements_of_thousands_of_records() -> None:

@@ -21,23 +21,23 @@ def fetch(sessions: ShareSessions, epoch: int, *wanted: int, key: SessionKey = K
     return sessions.fetch(key, epoch, wanted=[(TOPIC, i) for i in wanted], **given)
 
 
-def refusal(sessions: ShareSessions, epoch: int, *, wanted: Iterable[int] = (), **fields: Any) -> ErrorCode:
-    with pytest.raises(KafkaError) as refused:
+def rejection(sessions: ShareSessions, epoch: int, *, wanted: Iterable[int] = (), **fields: Any) -> ErrorCode:
+    with pytest.raises(KafkaError) as rejected:
         fetch(sessions, epoch, *wanted, **fields)
-    return refused.value.code
+    return rejected.value.code
 
 
 def test_a_session_advances_epoch_by_epoch() -> None:
     sessions = ShareSessions(10)
-    assert refusal(sessions, 1) is ErrorCode.SHARE_SESSION_NOT_FOUND
-    assert refusal(sessions, 0, acknowledges=True) is ErrorCode.INVALID_REQUEST
+    assert rejection(sessions, 1) is ErrorCode.SHARE_SESSION_NOT_FOUND
+    assert rejection(sessions, 0, acknowledges=True) is ErrorCode.INVALID_REQUEST
     session = fetch(sessions, 0, 1, 2)
     assert fetch(sessions, 1, 3, forgotten=(1,)) is session
     assert list(session.partitions) == [(TOPIC, 2), (TOPIC, 3)]
     for wrong in (1, 3, -2):
-        assert refusal(sessions, wrong) is ErrorCode.INVALID_SHARE_SESSION_EPOCH
+        assert rejection(sessions, wrong) is ErrorCode.INVALID_SHARE_SESSION_EPOCH
     assert sessions.acknowledge(KEY, 2) is session
-    assert refusal(sessions, 2) is ErrorCode.INVALID_SHARE_SESSION_EPOCH
+    assert rejection(sessions, 2) is ErrorCode.INVALID_SHARE_SESSION_EPOCH
     fetch(sessions, 3)
     session.epoch = EPOCH_MAX
     fetch(sessions, EPOCH_MAX)
@@ -45,9 +45,9 @@ def test_a_session_advances_epoch_by_epoch() -> None:
 
 
 def test_the_first_request_of_a_session_cannot_acknowledge() -> None:
-    with pytest.raises(KafkaError) as refused:
+    with pytest.raises(KafkaError) as rejected:
         ShareSessions(10).acknowledge(KEY, 0)
-    assert refused.value.code is ErrorCode.INVALID_SHARE_SESSION_EPOCH
+    assert rejected.value.code is ErrorCode.INVALID_SHARE_SESSION_EPOCH
 
 
 def test_the_last_request_changes_nothing() -> None:
@@ -56,7 +56,7 @@ def test_the_last_request_changes_nothing() -> None:
     assert fetch(sessions, -1, 2) is session
     assert list(session.partitions) == [(TOPIC, 1)]
     sessions.end(KEY)
-    assert refusal(sessions, -1) is ErrorCode.SHARE_SESSION_NOT_FOUND
+    assert rejection(sessions, -1) is ErrorCode.SHARE_SESSION_NOT_FOUND
 
 
 def test_sessions_end_with_their_connection() -> None:
@@ -77,16 +77,16 @@ def test_the_number_of_sessions_is_limited() -> None:
     sessions = ShareSessions(1)
     fetch(sessions, 0)
     fetch(sessions, 0)
-    assert refusal(sessions, 0, key=SessionKey("g", "n")) is ErrorCode.SHARE_SESSION_LIMIT_REACHED
+    assert rejection(sessions, 0, key=SessionKey("g", "n")) is ErrorCode.SHARE_SESSION_LIMIT_REACHED
     sessions.end(KEY)
     fetch(sessions, 0, key=SessionKey("g", "n"))
 
 
 def test_the_partitions_of_a_session_are_limited() -> None:
     sessions = ShareSessions(10)
-    assert refusal(sessions, 0, wanted=range(6)) is ErrorCode.INVALID_REQUEST
+    assert rejection(sessions, 0, wanted=range(6)) is ErrorCode.INVALID_REQUEST
     session = fetch(sessions, 0, 0, 1, 2, 3)
-    assert refusal(sessions, 1, wanted=(4, 5)) is ErrorCode.INVALID_REQUEST
+    assert rejection(sessions, 1, wanted=(4, 5)) is ErrorCode.INVALID_REQUEST
     fetch(sessions, 1, 0, 1, 2, 4, forgotten=(0,))
     assert len(session.partitions) == 4
 
@@ -120,9 +120,9 @@ def test_one_principal_cannot_keep_all_sessions() -> None:
     for key, owner in zip(keys[:6], "aaaabb", strict=True):
         fetch(sessions, 0, 1, key=key, owner=owner)
     for owner in "ab":
-        assert refusal(sessions, 0, key=keys[6], owner=owner) is ErrorCode.SHARE_SESSION_LIMIT_REACHED
+        assert rejection(sessions, 0, key=keys[6], owner=owner) is ErrorCode.SHARE_SESSION_LIMIT_REACHED
     assert displaced == keys[:2]
-    assert refusal(sessions, 1, key=keys[0]) is ErrorCode.SHARE_SESSION_NOT_FOUND
+    assert rejection(sessions, 1, key=keys[0]) is ErrorCode.SHARE_SESSION_NOT_FOUND
 
 
 def test_the_partitions_of_all_sessions_are_bounded_and_divided_between_principals() -> None:
@@ -130,8 +130,8 @@ def test_the_partitions_of_all_sessions_are_bounded_and_divided_between_principa
     second, third = SessionKey("g", "second"), SessionKey("g", "third")
     fetch(sessions, 0, 1, 2, 3)
     fetch(sessions, 0, 1, 2, key=second)
-    assert refusal(sessions, 0, wanted=(1, 2), key=third) is ErrorCode.SHARE_SESSION_LIMIT_REACHED
-    assert refusal(sessions, 1, wanted=(4, 5)) is ErrorCode.SHARE_SESSION_LIMIT_REACHED
+    assert rejection(sessions, 0, wanted=(1, 2), key=third) is ErrorCode.SHARE_SESSION_LIMIT_REACHED
+    assert rejection(sessions, 1, wanted=(4, 5)) is ErrorCode.SHARE_SESSION_LIMIT_REACHED
     fetch(sessions, 1, forgotten=(3,))
     fetch(sessions, 2, 4, 5)
     assert len(sessions) == 2

@@ -48,11 +48,11 @@ class ShareCoordinatorModel(RuleBasedStateMachine):
 
     @rule(key=keys, start=st.integers(-1, 20), epoch=st.integers(0, 5))
     def begin(self, key: SharePartition, start: int, epoch: int) -> None:
-        answer = self.lab.initialize(start, state_epoch=epoch, key=key)
+        result = self.lab.initialize(start, state_epoch=epoch, key=key)
         if key in self.fences and epoch < self.fences[key][1]:
-            assert answer.error_code is ErrorCode.FENCED_STATE_EPOCH
+            assert result.error_code is ErrorCode.FENCED_STATE_EPOCH
             return
-        assert answer.error_code is ErrorCode.NONE
+        assert result.error_code is ErrorCode.NONE
         is_repeated = start == -1 and key in self.known and self.known[key].state_epoch == epoch
         if not is_repeated:
             self.known[key] = Model(epoch, start)
@@ -60,13 +60,13 @@ class ShareCoordinatorModel(RuleBasedStateMachine):
 
     @rule(key=keys, leader=st.integers(-1, 5))
     def lead(self, key: SharePartition, leader: int) -> None:
-        answer = self.lab.read(leader, key)
+        result = self.lab.read(leader, key)
         if key not in self.known:
-            assert answer.error_code is ErrorCode.INVALID_REQUEST
+            assert result.error_code is ErrorCode.INVALID_REQUEST
         elif leader not in (-1, *range(self.fences[key][0], 6)):
-            assert answer.error_code is ErrorCode.FENCED_LEADER_EPOCH
+            assert result.error_code is ErrorCode.FENCED_LEADER_EPOCH
         else:
-            self.check(key, answer)
+            self.check(key, result)
             if leader != -1:
                 self.known[key] = replace(self.known[key], leader_epoch=leader)
                 self.fence(key, leader, 0)
@@ -85,17 +85,17 @@ class ShareCoordinatorModel(RuleBasedStateMachine):
         self, key: SharePartition, first: int, size: int, state: int, count: int, start: int, leader: int, epoch: int
     ) -> None:
         batch = (first, first + size, state, count)
-        answer = self.lab.write(batch, start_offset=start, state_epoch=epoch, leader_epoch=leader, key=key)
+        result = self.lab.write(batch, start_offset=start, state_epoch=epoch, leader_epoch=leader, key=key)
         if key not in self.known:
-            assert answer.error_code is ErrorCode.INVALID_REQUEST
+            assert result.error_code is ErrorCode.INVALID_REQUEST
             return
         leader_max, epoch_max = self.fences[key]
         if leader != -1 and leader < leader_max:
-            assert answer.error_code is ErrorCode.FENCED_LEADER_EPOCH
+            assert result.error_code is ErrorCode.FENCED_LEADER_EPOCH
         elif epoch != -1 and epoch < epoch_max:
-            assert answer.error_code is ErrorCode.FENCED_STATE_EPOCH
+            assert result.error_code is ErrorCode.FENCED_STATE_EPOCH
         else:
-            assert answer.error_code is ErrorCode.NONE
+            assert result.error_code is ErrorCode.NONE
             known = self.known[key]
             begins = known.start_offset if start == -1 else start
             offsets = dict(known.offsets)
@@ -130,12 +130,12 @@ class ShareCoordinatorModel(RuleBasedStateMachine):
     def time_passes(self) -> None:
         self.lab.tick(self.lab.now_ms + 300_000)
 
-    def check(self, key: SharePartition, answer: Any) -> None:
+    def check(self, key: SharePartition, result: Any) -> None:
         known = self.known[key]
-        assert (answer.state_epoch, answer.start_offset) == (known.state_epoch, known.start_offset)
+        assert (result.state_epoch, result.start_offset) == (known.state_epoch, known.start_offset)
         offsets = {
             offset: (batch.delivery_count, batch.delivery_state)
-            for batch in answer.state_batches
+            for batch in result.state_batches
             for offset in range(batch.first_offset, batch.last_offset + 1)
         }
         assert offsets == known.offsets
@@ -143,11 +143,11 @@ class ShareCoordinatorModel(RuleBasedStateMachine):
     @invariant()
     def reads_are_the_models(self) -> None:
         for key in (KEY, OTHER) if hasattr(self, "lab") else ():
-            answer = self.lab.read(-1, key)
+            result = self.lab.read(-1, key)
             if key in self.known:
-                self.check(key, answer)
+                self.check(key, result)
             else:
-                assert answer.error_code is ErrorCode.INVALID_REQUEST
+                assert result.error_code is ErrorCode.INVALID_REQUEST
 
 
 ShareCoordinatorModel.TestCase.settings = settings(max_examples=80, stateful_step_count=30, deadline=None)

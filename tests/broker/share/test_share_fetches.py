@@ -40,11 +40,11 @@ WANTED = FetchParams(
 class Member:
     """A member with a session, whose fetches wait for a minute."""
 
-    def __init__(self, world: World, *, beside: Member | None = None) -> None:
-        """Create a member. `beside` is another member of the group."""
-        self.key = MEMBER if beside is None else beside.key._replace(member_id=f"{beside.key.member_id}m")
-        if beside is not None:
-            self.settings, self.fetches = beside.settings, beside.fetches
+    def __init__(self, world: World, *, concurrent: Member | None = None) -> None:
+        """Create a member. `concurrent` is another member of the group."""
+        self.key = MEMBER if concurrent is None else concurrent.key._replace(member_id=f"{concurrent.key.member_id}m")
+        if concurrent is not None:
+            self.settings, self.fetches = concurrent.settings, concurrent.fetches
             self.session = self.begin()
             return
         self.counters = ShareCounters()
@@ -97,7 +97,7 @@ class Acquired:
 def members(world: World, count: int) -> list[Member]:
     found = [Member(world)]
     while len(found) < count:
-        found.append(Member(world, beside=found[-1]))
+        found.append(Member(world, concurrent=found[-1]))
     return found
 
 
@@ -147,17 +147,17 @@ def test_a_fetch_ends_when_its_session_is_reopened() -> None:
     async def test(world: World) -> None:
         member = Member(world)
         async with trio.open_nursery() as nursery:
-            answers: list[Any] = []
+            responses: list[Any] = []
 
             async def fetch() -> None:
-                answers.append(await member.fetch())
+                responses.append(await member.fetch())
 
             nursery.start_soon(fetch)
             await trio.testing.wait_all_tasks_blocked()
             member.begin()
             world.native.high_watermark = 6
             world.partitions.on_high_watermark("t", 0)
-        assert answers == [{}]
+        assert responses == [{}]
         assert world.native.reads == 0, "the records are not its own"
 
     run(test)
@@ -358,7 +358,7 @@ def test_a_fetch_visits_no_quiet_partition_and_is_woken_by_any(monkeypatch: pyte
         def write(index: int, *, is_evicted: bool) -> None:
             world.quiet[index].high_watermark += 1
             if is_evicted:
-                world.partitions.forget([ShareKey("g", TOPIC, index)], ErrorCode.FENCED_STATE_EPOCH)
+                world.partitions.unload([ShareKey("g", TOPIC, index)], ErrorCode.FENCED_STATE_EPOCH)
             world.partitions.on_high_watermark("t", index)
 
         assert await fetched_after(member, partial(write, 70, is_evicted=False)) == {70}

@@ -65,7 +65,7 @@ class SharePartitions(RuleBasedStateMachine):
         """Delivery counts known to the current leader."""
         self.final: set[int] = set()
         """Offsets that are final at the coordinator."""
-        self.under_way: StateWrite | None = None
+        self.in_flight: StateWrite | None = None
         self.is_coordinator_ahead = False
         """A write was persisted although the leader saw it fail."""
         self.has_write_failed = False
@@ -88,7 +88,7 @@ class SharePartitions(RuleBasedStateMachine):
     @rule(records=st.integers(1, 8))
     def lose_beginning(self, records: int) -> None:
         self.log_start = min(self.log_start + records, self.log_end)
-        self.machine.forget_before(self.log_start)
+        self.machine.evict_before(self.log_start)
         for offset in [offset for offset in self.held if offset < self.log_start]:
             del self.held[offset]
         for offset in [offset for offset in self.deciding if offset < self.log_start]:
@@ -207,19 +207,19 @@ class SharePartitions(RuleBasedStateMachine):
     def begin_writing(self) -> None:
         write = self.machine.next_write()
         if write is not None:
-            assert self.under_way is None
-            self.under_way = write
+            assert self.in_flight is None
+            self.in_flight = write
             done = [run for run in self.machine.runs() if run.ends_by(write.number)]
             assert write.delivery_complete_count == sum(r.size for r in done if r.first_offset >= write.start_offset)
-        elif self.under_way is None:
+        elif self.in_flight is None:
             assert not self.deciding
 
-    @precondition(lambda self: self.under_way is not None)
+    @precondition(lambda self: self.in_flight is not None)
     @rule(outcome=st.sampled_from(("kept", "kept", "failed", "kept and failed")))
     def end_writing(self, outcome: str) -> None:
-        write = self.under_way
+        write = self.in_flight
         assert write is not None
-        self.under_way = None
+        self.in_flight = None
         if outcome != "failed":
             self.coordinator.keep(write)
         is_kept = outcome == "kept"
@@ -246,10 +246,10 @@ class SharePartitions(RuleBasedStateMachine):
     @rule()
     def crash(self) -> None:
         """Start a new leader from the persisted state."""
-        self.under_way = None
+        self.in_flight = None
         self.is_coordinator_ahead = self.has_write_failed = False
         self.machine = self.coordinator.load()
-        self.machine.forget_before(self.log_start)
+        self.machine.evict_before(self.log_start)
         self.held.clear()
         self.deciding.clear()
         self.counts = {
@@ -299,7 +299,7 @@ class SharePartitions(RuleBasedStateMachine):
         """With one working member and a healthy coordinator, all records are eventually processed."""
         if not hasattr(self, "machine"):
             return
-        self.end_writing("kept") if self.under_way is not None else None
+        self.end_writing("kept") if self.in_flight is not None else None
         for _ in range(300):
             self.let_time_pass(SETTINGS.record_lock_duration_ms)
             self.fetch("a", 10, 10, False, 6)
@@ -309,7 +309,7 @@ class SharePartitions(RuleBasedStateMachine):
                 del self.held[at]
                 self.deciding[at] = (number, ACCEPT)
             self.begin_writing()
-            if self.under_way is not None:
+            if self.in_flight is not None:
                 self.end_writing("kept")
             if not self.batches or self.machine.start_offset > self.batches[-1].last_offset:
                 break

@@ -22,7 +22,7 @@ def test_state_is_read_once_for_all_waiters() -> None:
             for _ in range(3):
                 nursery.start_soon(world.load)
             await trio.testing.wait_all_tasks_blocked()
-            world.may_answer.set()
+            world.may_respond.set()
         assert [read.leader_epoch for read in world.reads] == [3]
         assert (await world.load()).machine.start_offset == 5
 
@@ -42,7 +42,7 @@ def test_offsets_altered_during_a_read_are_read_again() -> None:
             await trio.testing.wait_all_tasks_blocked()
             world.partitions.evict_topics("g", [TOPIC])
             world.start_offset = 9
-            world.may_answer.set()
+            world.may_respond.set()
         assert len(world.reads) == 2
         assert (found[0].machine.start_offset, found[0].state_epoch) == (9, 2)
 
@@ -50,19 +50,19 @@ def test_offsets_altered_during_a_read_are_read_again() -> None:
 
 
 @pytest.mark.parametrize(
-    ("said", "told"),
+    ("said", "reported"),
     [
         (ErrorCode.INVALID_REQUEST, ErrorCode.UNKNOWN_SERVER_ERROR),
         (ErrorCode.COORDINATOR_LOAD_IN_PROGRESS, ErrorCode.NOT_LEADER_OR_FOLLOWER),
         (ErrorCode.FENCED_LEADER_EPOCH, ErrorCode.FENCED_LEADER_EPOCH),
     ],
 )
-def test_errors_are_translated_for_members(said: ErrorCode, told: ErrorCode) -> None:
+def test_errors_are_translated_for_members(said: ErrorCode, reported: ErrorCode) -> None:
     async def test(world: World) -> None:
         world.read_error = said
-        with pytest.raises(KafkaError) as refused:
+        with pytest.raises(KafkaError) as rejected:
             await world.load()
-        assert refused.value.code is told
+        assert rejected.value.code is reported
         world.read_error = ErrorCode.NONE
         await world.load()
 
@@ -79,7 +79,7 @@ def test_acknowledgements_during_a_write_go_into_the_next_write() -> None:
         outcomes += [world.accept(led, 6), world.accept(led, 7)]
         await trio.testing.wait_all_tasks_blocked()
         assert [write.start_offset for write in world.writes] == [6]
-        world.may_answer.set()
+        world.may_respond.set()
         assert [await outcome.wait() for outcome in outcomes] == [ErrorCode.NONE] * 3
         assert [write.start_offset for write in world.writes] == [6, 8]
         assert {(write.state_epoch, write.leader_epoch) for write in world.writes} == {(1, 3)}
@@ -135,15 +135,15 @@ def test_an_unused_partition_is_evicted() -> None:
     run(test)
 
 
-@pytest.mark.parametrize(("start", "told"), [(LATEST, [5]), (EARLIEST, [])])
-def test_the_initial_offset_is_persisted_unless_it_is_the_log_start(start: int, told: list[int]) -> None:
+@pytest.mark.parametrize(("start", "reported"), [(LATEST, [5]), (EARLIEST, [])])
+def test_the_initial_offset_is_persisted_unless_it_is_the_log_start(start: int, reported: list[int]) -> None:
     """A returning group must not skip the records produced meanwhile."""
 
     async def test(world: World) -> None:
         world.start_offset = -1
         await world.load(SETTINGS._replace(start=start))
         await trio.testing.wait_all_tasks_blocked()
-        assert [write.start_offset for write in world.writes] == told
+        assert [write.start_offset for write in world.writes] == reported
 
     run(test)
 
@@ -158,7 +158,7 @@ def test_state_for_records_that_the_log_lost_is_truncated() -> None:
         partly = StateBatch(first_offset=6, last_offset=8, delivery_state=2, delivery_count=1)
         world.batches = (partly, lost)
         led = await world.load()
-        assert [data.start_offset for data in world.begun_anew] == [4]
+        assert [data.start_offset for data in world.restarted] == [4]
         (write,) = world.writes
         assert (write.start_offset, write.delivery_complete_count, write.leader_epoch) == (4, 2, 3)
         assert [(run.first_offset, run.last_offset, run.state) for run in led.machine.runs()] == [
@@ -176,7 +176,7 @@ def test_a_group_beyond_the_log_end_restarts_at_the_log_end(ends: dict[int, int]
         world.native.epoch_ends |= ends
         led = await world.load()
         assert led.machine.start_offset == 3
-        assert [data.start_offset for data in world.begun_anew] == [3]
+        assert [data.start_offset for data in world.restarted] == [3]
 
     run(test)
 
@@ -187,7 +187,7 @@ def test_a_state_within_the_log_or_from_this_leader_is_kept(written_by: int, end
         world.written_by = written_by
         world.native.epoch_ends[written_by] = end
         assert (await world.load()).machine.start_offset == 5
-        assert world.begun_anew == []
+        assert world.restarted == []
         assert [read.leader_epoch for read in world.reads][-1] == 3
 
     run(test)
@@ -210,9 +210,9 @@ def test_a_recreated_topic() -> None:
 
     async def test(world: World) -> None:
         world.native.topic_id = bytes(16)
-        with pytest.raises(KafkaError) as refused:
+        with pytest.raises(KafkaError) as rejected:
             await world.load()
-        assert refused.value.code is ErrorCode.NOT_LEADER_OR_FOLLOWER
+        assert rejected.value.code is ErrorCode.NOT_LEADER_OR_FOLLOWER
 
     run(test)
 
@@ -220,9 +220,9 @@ def test_a_recreated_topic() -> None:
 def test_an_unknown_topic() -> None:
     async def test(world: World) -> None:
         world.image = MetadataImage()
-        with pytest.raises(KafkaError) as refused:
+        with pytest.raises(KafkaError) as rejected:
             await world.load()
-        assert refused.value.code is ErrorCode.UNKNOWN_TOPIC_ID
+        assert rejected.value.code is ErrorCode.UNKNOWN_TOPIC_ID
         assert world.reads == []
 
     run(test)
@@ -230,9 +230,9 @@ def test_an_unknown_topic() -> None:
 
 def test_an_unknown_partition() -> None:
     async def test(world: World) -> None:
-        with pytest.raises(KafkaError) as refused:
+        with pytest.raises(KafkaError) as rejected:
             await world.partitions.load(KEY._replace(partition=1), SETTINGS)
-        assert refused.value.code is ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
+        assert rejected.value.code is ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
 
     run(test)
 
@@ -266,7 +266,7 @@ def test_a_backoff_that_has_ended_starts_again_only_under_a_new_leader() -> None
             while len(world.partitions):  # noqa: ASYNC110
                 await trio.sleep(0.01)
         assert (await world.load(settings)).machine.next_fetch_offset() == 5
-        world.partitions.forget([KEY], ErrorCode.NOT_LEADER_OR_FOLLOWER)
+        world.partitions.unload([KEY], ErrorCode.NOT_LEADER_OR_FOLLOWER)
         assert (await world.load(settings)).machine.next_fetch_offset() == 6
 
     run(test)

@@ -42,7 +42,7 @@ def test_runs_match_their_offsets(runs: Runs, ranges: Sequence[tuple[int, int]],
         run = Run(first, last, data.draw(states), deadline_ms=data.draw(st.integers(0, 1)))
         runs.put(run)
         expected |= {at: run.cut(at, at) for at in range(first, last + 1)}
-    runs.forget_before(data.draw(st.integers(START, START + SIZE)))
+    runs.evict_before(data.draw(st.integers(START, START + SIZE)))
     expected = {at: run for at, run in expected.items() if at >= runs.start_offset}
     assert by_offset() == expected
     assert all(before.cut(0, 0) != after.cut(0, 0) for before, after in pairwise(runs))

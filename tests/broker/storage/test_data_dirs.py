@@ -17,7 +17,7 @@ from ottla.broker.storage.data_dirs import (
     open_data_dirs,
     same_directory,
 )
-from tests.kit.broken_disk import break_disk, mend_disk
+from tests.kit.broken_disk import break_disk, repair_disk
 from tests.kit.native_lab import now_ms, wall_ms
 
 
@@ -39,7 +39,7 @@ def test_a_directory_that_cannot_be_used_is_offline_and_the_others_keep_their_id
     assert found.directory_ids == {paths[1]: whole.directory_ids[paths[1]]}
     assert list(found.offline) == [paths[0]]
     assert "levels of symbolic links" in found.offline[paths[0]]
-    mend_disk(tmp_path / "a")
+    repair_disk(tmp_path / "a")
     assert open_data_dirs(paths, node_id=1) == whole
 
 

@@ -35,7 +35,7 @@ from ottla.errors import ErrorCode, KafkaError
 from tests.kit.partition_records import NODE, TOPIC, partition_record
 
 A, B, GONE = (uuid.UUID(int=100 + number) for number in range(3))
-Told = Mapping[Replica, uuid.UUID]
+Report = Mapping[Replica, uuid.UUID]
 
 
 def placed(index: int, directory: uuid.UUID = DIRECTORY_UNASSIGNED) -> PartitionRecord:
@@ -136,8 +136,8 @@ class Assigning:
 
     def __init__(self) -> None:
         self.log_dirs: dict[tuple[str, int], int] = {}
-        self.told: list[Told] = []
-        self.refusals = 0
+        self.reported: list[Report] = []
+        self.rejections = 0
         self.image = EMPTY_IMAGE
         plane: Any = self
         self.assignments = DirectoryAssignments(plane, self._assign, node_id=NODE, directory_ids={"a": A, "b": B})
@@ -150,12 +150,12 @@ class Assigning:
             else SimpleNamespace(topic=topic, partition=index, log_dir=log_dir, topic_id=TOPIC.bytes)
         )
 
-    async def _assign(self, assignments: Told) -> None:
+    async def _assign(self, assignments: Report) -> None:
         await trio.lowlevel.checkpoint()
-        if self.refusals:
-            self.refusals -= 1
+        if self.rejections:
+            self.rejections -= 1
             raise KafkaError(ErrorCode.NOT_CONTROLLER)
-        self.told.append(assignments)
+        self.reported.append(assignments)
 
     def publish(self, *records: MetadataRecord, is_retry: bool = False) -> None:
         delta = MetadataDelta(self.image).replay_all(records)
@@ -168,7 +168,7 @@ class Assigning:
         """Run for longer than the controller is unavailable."""
 
         async def main() -> None:
-            with trio.move_on_after(2 * (self.refusals + 1) * RETRY_S):
+            with trio.move_on_after(2 * (self.rejections + 1) * RETRY_S):
                 await self.assignments.run()
 
         trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0))
@@ -179,12 +179,12 @@ def test_assignments_missing_from_the_metadata_are_reported() -> None:
     found.log_dirs = {("t", 0): 0, ("t", 1): 1, ("t", 2): 1}
     found.publish(TopicRecord(name="t", topic_id=TOPIC), placed(0), placed(1, GONE), placed(2, B))
     found.run()
-    assert found.told == [{(TOPIC, 0): A, (TOPIC, 1): B}]
-    found.told.clear()
+    assert found.reported == [{(TOPIC, 0): A, (TOPIC, 1): B}]
+    found.reported.clear()
     for index, directory in ((0, A), (1, B)):
         found.publish(PartitionChangeRecord(partition_id=index, topic_id=TOPIC, directories=(directory,)))
     found.run()
-    assert found.told == []
+    assert found.reported == []
 
 
 def test_a_replica_that_opens_late_is_reported_then() -> None:
@@ -193,7 +193,7 @@ def test_a_replica_that_opens_late_is_reported_then() -> None:
     found.log_dirs = {("t", 0): 1}
     found.publish(is_retry=True)
     found.run()
-    assert found.told == [{(TOPIC, 0): B}]
+    assert found.reported == [{(TOPIC, 0): B}]
 
 
 def test_replicated_partitions_are_reported_while_their_directory_is_full() -> None:
@@ -206,16 +206,16 @@ def test_replicated_partitions_are_reported_while_their_directory_is_full() -> N
     found.publish(PartitionChangeRecord(partition_id=1, topic_id=TOPIC, directories=(DIRECTORY_FULL, GONE)))
     found.assignments.set_full(set())
     found.run()
-    assert found.told == [{(TOPIC, 1): DIRECTORY_FULL}, {(TOPIC, 1): A}]
+    assert found.reported == [{(TOPIC, 1): DIRECTORY_FULL}, {(TOPIC, 1): A}]
 
 
 def test_reporting_to_an_unavailable_controller_is_retried() -> None:
     found = Assigning()
-    found.refusals = 3
+    found.rejections = 3
     found.log_dirs = {("t", 0): 0}
     found.publish(TopicRecord(name="t", topic_id=TOPIC), placed(0))
     found.run()
-    assert found.told == [{(TOPIC, 0): A}]
+    assert found.reported == [{(TOPIC, 0): A}]
 
 
 def test_many_assignments_are_reported_in_batches() -> None:
@@ -224,8 +224,8 @@ def test_many_assignments_are_reported_in_batches() -> None:
     found.log_dirs = {("t", index): 0 for index in range(count)}
     found.publish(TopicRecord(name="t", topic_id=TOPIC), *(placed(index) for index in range(count)))
     found.run()
-    assert [len(told) for told in found.told] == [ASSIGNMENTS_MAX, ASSIGNMENTS_MAX, 1]
-    assert {index for told in found.told for _, index in told} == set(range(count))
+    assert [len(reported) for reported in found.reported] == [ASSIGNMENTS_MAX, ASSIGNMENTS_MAX, 1]
+    assert {index for reported in found.reported for _, index in reported} == set(range(count))
 
 
 def test_a_failed_log_may_return_shorter_once_the_controller_knows_of_the_loss() -> None:
@@ -249,7 +249,7 @@ def test_a_failed_log_may_return_shorter_once_the_controller_knows_of_the_loss()
     broker.run()
     assert must_recover_fully(), "the metadata here does not have the loss yet"
     assert not must_recover_fully(directories=(DIRECTORY_LOST, B))
-    assert [told[TOPIC, 0] for told in broker.told] == [DIRECTORY_FAILED, DIRECTORY_LOST]
+    assert [reported[TOPIC, 0] for reported in broker.reported] == [DIRECTORY_FAILED, DIRECTORY_LOST]
     report(None)
     report(DIRECTORY_LOST)
     assert must_recover_fully(), "the metadata shows an earlier loss"
@@ -264,4 +264,4 @@ def test_a_failed_log_is_reported_again_if_the_controller_overwrites_its_directo
     for directory, reports in ((DIRECTORY_LOST, 1), (A, 2)):
         broker.publish(PartitionChangeRecord(partition_id=0, topic_id=TOPIC, directories=(directory,)))
         broker.run()
-        assert broker.told == [{(TOPIC, 0): DIRECTORY_LOST}] * reports
+        assert broker.reported == [{(TOPIC, 0): DIRECTORY_LOST}] * reports

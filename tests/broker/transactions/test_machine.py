@@ -251,7 +251,7 @@ def test_the_last_epoch_is_followed_by_a_new_producer_id() -> None:
     (completion,) = bench.completions
     assert (completion.producer_id, completion.producer_epoch) == (7, LAST + 1), "the one that is kept for fencing"
     bench.complete(completion)
-    assert bench.end((7, LAST), commit=True) == (NONE, 100, 0), "the answer may have been lost"
+    assert bench.end((7, LAST), commit=True) == (NONE, 100, 0), "the response may have been lost"
     assert bench.add((7, LAST)) is ErrorCode.INVALID_PRODUCER_ID_MAPPING
     assert bench.add((100, 0)) is NONE
 
@@ -301,7 +301,7 @@ def test_after_a_timeout_in_the_last_epoch_a_client_continues_and_may_retry() ->
     assert bench.end((7, LAST + 1), commit=True) == (NONE, 101, 0)
     assert bench.end((7, LAST + 1), commit=True)[0] is ErrorCode.CONCURRENT_TRANSACTIONS
     bench.complete(bench.completions[0])
-    assert bench.end((7, LAST + 1), commit=True) == (NONE, 101, 0), "the answer may have been lost"
+    assert bench.end((7, LAST + 1), commit=True) == (NONE, 101, 0), "the response may have been lost"
 
 
 @pytest.mark.parametrize("epoch", [LAST, LAST + 1])

@@ -67,7 +67,7 @@ def test_unknown_record_types_are_distinguished_from_corruption() -> None:
     assert records.decode(b"\0\7whatever", b"") == 7
     good = records.record("tx", Transaction(1, 2), transaction_version=2)
     assert good.value is not None
-    damaged = [
+    corrupted = [
         (b"\0", good.value),
         (b"\0\0\0\7tx", good.value),
         (good.key, b"\0"),
@@ -75,6 +75,6 @@ def test_unknown_record_types_are_distinguished_from_corruption() -> None:
         (good.key, good.value[:-3]),
         (good.key, good.value[:16] + b"\x09" + good.value[17:]),
     ]
-    for key, value in damaged:
+    for key, value in corrupted:
         with pytest.raises(MalformedRecord):
             records.decode(key, value)

@@ -31,7 +31,7 @@ class Client:
         self.producer: Producer | None = None
         self.added: set[tuple[str, int]] = set()
         """Partitions acknowledged as added to the client's current transaction."""
-        self.asked: tuple[str, int, object] | None = None
+        self.requested: tuple[str, int, object] | None = None
 
 
 class TransactionCoordinatorModel(RuleBasedStateMachine):
@@ -53,32 +53,32 @@ class TransactionCoordinatorModel(RuleBasedStateMachine):
         client = self.clients[name, i]
         producer = client.producer if goes_on and client.producer else (-1, -1)
         client.producer, client.added = None, set()
-        client.asked = ("init", self.bench.send_init(name, producer), None)
+        client.requested = ("init", self.bench.send_init(name, producer), None)
         self.hear()
 
     @rule(name=NAMES, i=CLIENTS, at=PARTITION, version=VERSIONS)
     def add(self, name: str, i: int, at: tuple[str, int], version: int) -> None:
         client = self.clients[name, i]
-        if client.producer is not None and client.asked is None:
+        if client.producer is not None and client.requested is None:
             token = self.bench.send_add(client.producer, at, name=name, client_version=version)
-            client.asked = ("add", token, at)
+            client.requested = ("add", token, at)
             self.hear()
 
     @rule(name=NAMES, i=CLIENTS, commit=st.booleans(), version=VERSIONS)
     def end(self, name: str, i: int, version: int, *, commit: bool) -> None:
         client = self.clients[name, i]
         self.bench.advance(1)  # no two transactions are decided in the same millisecond
-        if client.producer is not None and client.asked is None:
+        if client.producer is not None and client.requested is None:
             token = self.bench.send_end(client.producer, commit=commit, name=name, client_version=version)
-            client.asked = ("end", token, (commit, version))
+            client.requested = ("end", token, (commit, version))
             self.hear()
 
     def hear(self) -> None:
         """Process the responses."""
         for (name, _), client in self.clients.items():
-            if client.asked is None or client.asked[1] not in self.bench.replies:
+            if client.requested is None or client.requested[1] not in self.bench.replies:
                 continue
-            (kind, token, detail), client.asked = client.asked, None
+            (kind, token, detail), client.requested = client.requested, None
             if self.bench.replies[token].error is not ErrorCode.NONE:
                 client.producer = None  # the outcome is unknown: start again
             elif kind == "init":
@@ -104,9 +104,9 @@ class TransactionCoordinatorModel(RuleBasedStateMachine):
             client.producer = None
 
     def on_ended(
-        self, name: str, client: Client, answer: tuple[ErrorCode, int, int], commit: bool, version: int
+        self, name: str, client: Client, response: tuple[ErrorCode, int, int], commit: bool, version: int
     ) -> None:
-        error, producer_id, epoch = answer
+        error, producer_id, epoch = response
         assert client.producer is not None
         if error is ErrorCode.NONE:
             if commit and client.added and version == 2:
@@ -126,9 +126,9 @@ class TransactionCoordinatorModel(RuleBasedStateMachine):
 
     @rule(part=st.floats(0, 1))
     def let_go(self, part: float) -> None:
-        behind = len(self.bench.log) - self.bench.high_watermark
+        uncommitted = len(self.bench.log) - self.bench.high_watermark
         self.bench.holding = part < 1
-        self.bench.let_go(self.bench.high_watermark + round(behind * part))
+        self.bench.let_go(self.bench.high_watermark + round(uncommitted * part))
         self.hear()
 
     @rule()
@@ -157,8 +157,8 @@ class TransactionCoordinatorModel(RuleBasedStateMachine):
     def restart(self) -> None:
         self.bench = self.bench.again()
         for client in self.clients.values():
-            if client.asked is not None:
-                client.asked, client.producer = None, None
+            if client.requested is not None:
+                client.requested, client.producer = None, None
 
     # Invariants
 

@@ -94,17 +94,17 @@ def test_the_write_returns_when_every_marker_is_committed() -> None:
 
 
 @pytest.mark.parametrize(
-    ("said", "told"),
+    ("said", "reported"),
     [
         (ErrorCode.COORDINATOR_LOAD_IN_PROGRESS, ErrorCode.NOT_LEADER_OR_FOLLOWER),
         (ErrorCode.NOT_COORDINATOR, ErrorCode.NOT_LEADER_OR_FOLLOWER),
         (ErrorCode.TRANSACTION_COORDINATOR_FENCED, ErrorCode.TRANSACTION_COORDINATOR_FENCED),
     ],
 )
-def test_group_errors_are_translated_for_the_transaction_coordinator(said: ErrorCode, told: ErrorCode) -> None:
+def test_group_errors_are_translated_for_the_transaction_coordinator(said: ErrorCode, reported: ErrorCode) -> None:
     async def test(world: World) -> None:
         world.groups_error = said
-        assert await world.write(GROUPS) == {GROUPS: told}
+        assert await world.write(GROUPS) == {GROUPS: reported}
 
     run(test)
 

@@ -29,7 +29,7 @@ from tests.kit.wire import Wire
 
 __all__ = ["ottla"]  # a fixture
 
-NOBODY = "127.0.0.1:1"
+UNREACHABLE = "127.0.0.1:1"
 
 
 @pytest.fixture
@@ -60,7 +60,7 @@ def test_the_client_file_names_the_broker_unless_a_variable_or_an_option_does(
     assert ottla("topics", "create", "found-by-file").status == 0
     assert caplog.text.count("ignoring acks") == 1
     assert list(scan("found-by-file").batches()) == []
-    file.write_text(f"bootstrap.servers={NOBODY}\n")
+    file.write_text(f"bootstrap.servers={UNREACHABLE}\n")
     assert ottla("topics", "list", "-b", broker.bootstrap_servers).status == 0
     monkeypatch.setenv("OTTLA_BOOTSTRAP_SERVER", broker.bootstrap_servers)
     assert ottla("topics", "list").status == 0
@@ -110,9 +110,9 @@ def test_produce_accepts_keys_null_values_files_and_empty_input(
     ottla("topics", "create", "keys", "-p", "1")
     file = tmp_path / "lines"
     file.write_bytes(b"a=1\na=NULL\nnokey")
-    refused = ottla("produce", "keys", "-f", file, "-K", "=")
+    rejected = ottla("produce", "keys", "-f", file, "-K", "=")
     text = "Wrote 2 records to keys.\nottla: line 3 has no '=' between key and value: 'nokey'\n"
-    assert (refused.status, refused.err) == (1, text)
+    assert (rejected.status, rejected.err) == (1, text)
     ottla("topics", "delete-records", "keys", "-y", "--before", "0=-1")
     assert ottla("produce", "keys", "-f", file, "-K", "=", "--null-marker", "NULL", "--key-optional").status == 0
     assert ottla("produce", "keys", stdin=b"").status == 0
@@ -222,10 +222,10 @@ def test_an_unreachable_broker_is_reported_quickly(
     monkeypatch.setattr("ottla.cli.consume.REACH_TIMEOUT_MS", 200)
     monkeypatch.setattr("ottla.cli.produce.REACH_TIMEOUT_MS", 200)
     began = time.monotonic()
-    ran = ottla(*words, "-b", NOBODY, stdin=b"x\n")
+    ran = ottla(*words, "-b", UNREACHABLE, stdin=b"x\n")
     assert ran.status == 1
     start = "`ottla dev --port 1` starts a broker there."
-    assert ran.err == f"ottla: {NOBODY} cannot be reached: Connection refused. {start}\n"
+    assert ran.err == f"ottla: {UNREACHABLE} cannot be reached: Connection refused. {start}\n"
     assert time.monotonic() - began < 5
 
 
@@ -303,10 +303,10 @@ def test_groups_of_every_type_are_listed_and_described(ottla: Ottla, at: Embedde
         group_id="sharers", member_id="s", member_epoch=0, subscribed_topic_names=("both",)
     )
     with Wire(at.port) as wire:
-        wire.ask(ApiKey.FIND_COORDINATOR, 6, find)
-        wire.ask(ApiKey.UPDATE_FEATURES, 1, UpdateFeaturesRequest(feature_updates=(update,), timeout_ms=10_000))
-        assert wire.ask(ApiKey.CONSUMER_GROUP_HEARTBEAT, 1, consumer).error_code is ErrorCode.NONE
-        assert wire.ask(ApiKey.SHARE_GROUP_HEARTBEAT, 1, sharer).error_code is ErrorCode.NONE
+        wire.request(ApiKey.FIND_COORDINATOR, 6, find)
+        wire.request(ApiKey.UPDATE_FEATURES, 1, UpdateFeaturesRequest(feature_updates=(update,), timeout_ms=10_000))
+        assert wire.request(ApiKey.CONSUMER_GROUP_HEARTBEAT, 1, consumer).error_code is ErrorCode.NONE
+        assert wire.request(ApiKey.SHARE_GROUP_HEARTBEAT, 1, sharer).error_code is ErrorCode.NONE
     listed = {(g["group"], g["type"], g["state"]) for g in ottla("groups", "list", "--json").json}
     assert listed == {("consumers", "consumer", "Stable"), ("sharers", "share", "Stable")}
     assert [g["group"] for g in ottla("groups", "list", "--type", "share", "--json").json] == ["sharers"]
@@ -340,12 +340,12 @@ def test_members_of_a_consumer_group_are_described_while_they_reconcile(ottla: O
         )
     )
     with Wire(at.port) as wire:
-        wire.ask(ApiKey.FIND_COORDINATOR, 6, FindCoordinatorRequest(coordinator_keys=("moving",)))
-        assert wire.ask(ApiKey.CONSUMER_GROUP_HEARTBEAT, 1, first).error_code is ErrorCode.NONE
-        entered = wire.ask(ApiKey.CONSUMER_GROUP_HEARTBEAT, 1, second)
+        wire.request(ApiKey.FIND_COORDINATOR, 6, FindCoordinatorRequest(coordinator_keys=("moving",)))
+        assert wire.request(ApiKey.CONSUMER_GROUP_HEARTBEAT, 1, first).error_code is ErrorCode.NONE
+        entered = wire.request(ApiKey.CONSUMER_GROUP_HEARTBEAT, 1, second)
         # Topics that match the subscription's regex are assigned in a later heartbeat.
         again = ConsumerGroupHeartbeatRequest(group_id="moving", member_id="second", member_epoch=entered.member_epoch)
-        assert wire.ask(ApiKey.CONSUMER_GROUP_HEARTBEAT, 1, again).error_code is ErrorCode.NONE
+        assert wire.request(ApiKey.CONSUMER_GROUP_HEARTBEAT, 1, again).error_code is ErrorCode.NONE
     described = ottla("groups", "describe", "moving", "--json").json
     assert described["state"] == "Reconciling"
     assert described["epoch"] == described["assignment_epoch"]
@@ -386,9 +386,9 @@ def test_configs_of_topics_brokers_and_groups(ottla: Ottla, at: EmbeddedBroker) 
         assert ottla("configs", "set", kind, name, f"{key}={value}").status == 0
         entries = {e["name"]: e["value"] for e in ottla("configs", "describe", kind, name, "--json").json}
         assert entries[key] == value
-        refused = ottla("configs", "set", kind, name, f"{key}={wrong}")
-        assert refused.status == 1
-        assert key in refused.err
+        rejected = ottla("configs", "set", kind, name, f"{key}={wrong}")
+        assert rejected.status == 1
+        assert key in rejected.err
         assert ottla("configs", "unset", kind, name, key).status == 0
         entries = {e["name"]: e["value"] for e in ottla("configs", "describe", kind, name, "--json").json}
         assert key not in entries

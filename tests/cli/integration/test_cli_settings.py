@@ -11,7 +11,7 @@ import pytest
 from ottla.testing.broker import BrokerProcess, EmbeddedBroker
 from tests.kit.wire import Wire
 
-NOBODY = "127.0.0.1:1"
+UNREACHABLE = "127.0.0.1:1"
 
 
 def ottla(*words: str | Path) -> subprocess.CompletedProcess[str]:
@@ -58,7 +58,7 @@ def test_migrate_sends_the_targets_credentials_to_no_other_cluster(client_file: 
 
 def test_a_port_in_use_is_reported(broker: EmbeddedBroker, tmp_path: Path) -> None:
     (file := tmp_path / "c.yaml").write_text(
-        f"worker: {{bootstrap.servers: '{NOBODY}'}}\n"  # the -b option overrides this
+        f"worker: {{bootstrap.servers: '{UNREACHABLE}'}}\n"  # the -b option overrides this
         f"connectors: {{c: {{connector.class: FileStreamSource, file: '{file}', topic: t}}}}"
     )
     for words in (

@@ -183,7 +183,7 @@ def test_names_that_a_terminal_cannot_show_are_escaped(terminal: Open) -> None:
 
 
 def test_a_web_server_is_recognized_by_its_response(run: Callable[..., subprocess.Popen[bytes]]) -> None:
-    def answer(listener: socket.socket) -> None:
+    def respond(listener: socket.socket) -> None:
         with suppress(OSError):
             while True:
                 connection, _ = listener.accept()
@@ -192,14 +192,17 @@ def test_a_web_server_is_recognized_by_its_response(run: Callable[..., subproces
                     connection.sendall(b"HTTP/1.1 400 Bad Request\r\n\r\n")
 
     with socket.create_server(("127.0.0.1", 0)) as listener:
-        server = threading.Thread(target=answer, args=(listener,))
+        server = threading.Thread(target=respond, args=(listener,))
         server.start()
         address = f"127.0.0.1:{listener.getsockname()[1]}"
-        asking = run("topics", "list", "-b", address, stderr=subprocess.PIPE)
-        _, err = asking.communicate(timeout=TIMEOUT_S)
+        requesting = run("topics", "list", "-b", address, stderr=subprocess.PIPE)
+        _, err = requesting.communicate(timeout=TIMEOUT_S)
         listener.shutdown(socket.SHUT_RDWR)
         server.join()
-    assert (asking.returncode, err.decode()) == (1, f"ottla: {address} is a web server (HTTP), not a Kafka broker\n")
+    assert (requesting.returncode, err.decode()) == (
+        1,
+        f"ottla: {address} is a web server (HTTP), not a Kafka broker\n",
+    )
 
 
 def test_a_shell_completes_names_of_the_cluster(terminal: Open, run: Callable[..., subprocess.Popen[bytes]]) -> None:

@@ -55,10 +55,10 @@ def check(ottla: Ottla, line: str, loss: str) -> None:
     """Each run lists the loss again, so the earlier ones have changed nothing."""
     piped = ottla(*line.split(), stdin=b"y\n")
     assert (piped.status, piped.out, loss in piped.err, "--yes" in piped.err) == (2, b"", True, True), piped.err
-    for answer, status in (b"\n", 1), (b"", 1), (b"y\n", 0):
-        asked = ottla(*line.split(), "--json", stdin=answer, terminal=True)
-        assert (asked.status, loss in asked.err, "[y/N]" in asked.err) == (status, True, True), asked.err
-    assert asked.json
+    for typed, status in (b"\n", 1), (b"", 1), (b"y\n", 0):
+        result = ottla(*line.split(), "--json", stdin=typed, terminal=True)
+        assert (result.status, loss in result.err, "[y/N]" in result.err) == (status, True, True), result.err
+    assert result.json
     wait_until(lambda: loss not in ottla(*line.split()).err)
 
 

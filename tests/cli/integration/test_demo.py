@@ -51,9 +51,9 @@ def test_suggested_next_commands_work_verbatim(data_dir: Path) -> None:
     with BrokerProcess(data_dir) as broker:
         address = f"localhost:{broker.port}"
         script = "\n".join([activate, *python]).replace("localhost:9092", address)
-        told = subprocess.run(["bash", "-c", script], capture_output=True, text=True, timeout=30, check=False)
-        assert (told.returncode, told.stderr) == (0, "")
-        assert "offset=0" in told.stdout
+        result = subprocess.run(["bash", "-c", script], capture_output=True, text=True, timeout=30, check=False)
+        assert (result.returncode, result.stderr) == (0, "")
+        assert "offset=0" in result.stdout
         words = f"{activate}\n{' '.join(consume.split()[:4])} -n 1 -b {address}"
         read = subprocess.run(["bash", "-c", words], capture_output=True, timeout=30, check=False)
         assert (read.returncode, read.stdout) == (0, b"from Python\n")

@@ -232,9 +232,9 @@ async def test_transactions_work_without_a_with_block_and_with_group_offsets(ser
         await producer.commit_transaction("somebody", {partition: OffsetAndMetadata(7)})
         assert await consumer._reader.offsets.committed("somebody", [partition]) == {partition: OffsetAndMetadata(7)}
         await producer.begin_transaction()
-        with pytest.raises(KafkaError) as refused:
+        with pytest.raises(KafkaError) as rejected:
             await producer.commit_transaction("somebody", {partition: OffsetAndMetadata(8)}, (3, "unknown", None))
-        assert refused.value.code in (ErrorCode.UNKNOWN_MEMBER_ID, ErrorCode.ILLEGAL_GENERATION)
+        assert rejected.value.code in (ErrorCode.UNKNOWN_MEMBER_ID, ErrorCode.ILLEGAL_GENERATION)
         await producer.abort_transaction()
     async with Consumer(servers, isolation_level="read_committed", auto_offset_reset="earliest") as consumer:
         await consumer.assign([partition])

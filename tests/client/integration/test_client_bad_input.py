@@ -42,12 +42,12 @@ def broker() -> Iterator[EmbeddedBroker]:
 
 
 @contextmanager
-def server(answer: Callable[[bytes], bytes]) -> Iterator[str]:
+def server(response: Callable[[bytes], bytes]) -> Iterator[str]:
     class Handler(socketserver.BaseRequestHandler):
         def handle(self) -> None:
             with suppress(OSError):
                 while data := self.request.recv(65_536):
-                    self.request.sendall(answer(data))
+                    self.request.sendall(response(data))
 
     with socketserver.ThreadingTCPServer(("127.0.0.1", 0), Handler) as listening:
         listening.daemon_threads = True
@@ -109,13 +109,13 @@ def test_tls_on_a_plain_port(broker: EmbeddedBroker) -> None:
 
 @each_client
 def test_a_broker_that_is_too_old(kind: str) -> None:
-    def answer(request: bytes) -> bytes:
+    def respond(request: bytes) -> bytes:
         """Respond to ApiVersions as Kafka 0.10 does, with Produce, Fetch and Metadata up to version 2."""
         error = 0 if request[6:8] == b"\0\0" else 35
         body = request[8:12] + struct.pack(">hi9h", error, 3, 0, 0, 2, 1, 0, 2, 3, 0, 2)
         return struct.pack(">i", len(body)) + body
 
-    with server(answer) as address, pytest.raises(UnsupportedVersionError, match=f"{address} .* too old"):
+    with server(respond) as address, pytest.raises(UnsupportedVersionError, match=f"{address} .* too old"):
         use(kind, address)
 
 

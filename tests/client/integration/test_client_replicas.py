@@ -18,9 +18,9 @@ def test_each_partition_has_its_own_error() -> None:
         admin.topics.create([NewTopic(name=name, partitions=2)])
         node_id = next(iter(admin.describe_cluster().brokers)).node_id
         there, missing = TopicPartition(name, 0), TopicPartition(name, 7)
-        refused = admin.replicas.elect_leaders([there, missing])
-        assert {at: error.code for at, error in refused.items()} == {missing: ErrorCode.UNKNOWN_TOPIC_OR_PARTITION}
-        refused = admin.replicas.reassign({there: [node_id], TopicPartition(name, 1): [4711]})
-        codes = {at: error.code for at, error in refused.items()}
+        rejected = admin.replicas.elect_leaders([there, missing])
+        assert {at: error.code for at, error in rejected.items()} == {missing: ErrorCode.UNKNOWN_TOPIC_OR_PARTITION}
+        rejected = admin.replicas.reassign({there: [node_id], TopicPartition(name, 1): [4711]})
+        codes = {at: error.code for at, error in rejected.items()}
         assert codes == {TopicPartition(name, 1): ErrorCode.INVALID_REPLICA_ASSIGNMENT}
         assert admin.replicas.reassignments() == {}

@@ -234,6 +234,6 @@ def test_the_blocking_run_rejects_a_handler_that_it_would_not_await(servers: str
         raise AssertionError(record)
 
     with sync.Consumer(servers, group_id="g") as consumer:
-        assert (consumer.group_id, consumer.trouble) == ("g", None)
+        assert (consumer.group_id, consumer.current_error) == ("g", None)
         with pytest.raises(TypeError, match="never await"):
             consumer.run(handle)

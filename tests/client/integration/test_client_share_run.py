@@ -184,7 +184,7 @@ def test_a_waiting_fetch_holds_back_neither_an_acknowledgement_nor_closing(clust
     with ThreadPoolExecutor(1) as thread, closing(worker(cluster, queue, fetch_max_wait_ms=600_000)) as consumer:
         jobs = consumer.acquire(2, timeout_ms=20_000)
         waiting = thread.submit(consumer.acquire, timeout_ms=600_000)
-        wait_until(lambda: any(leader.asked for leader in consumer._core._reader._leaders.values()))
+        wait_until(lambda: any(leader.requested for leader in consumer._core._reader._leaders.values()))
         consumer.accept(jobs[1])
         wait_until(lambda: lag(cluster, queue) == 1)
     assert isinstance(waiting.exception(), client.ClosedClient)
@@ -205,7 +205,7 @@ def test_at_apache_kafka_a_short_fetch_ends_before_the_next_request(
     with ThreadPoolExecutor(1) as thread, closing(worker(cluster, queue, fetch_max_wait_ms=600_000)) as consumer:
         jobs = consumer.acquire(timeout_ms=20_000)
         thread.submit(consumer.acquire, timeout_ms=600_000)
-        wait_until(lambda: any(leader.asked for leader in consumer._core._reader._leaders.values()))
+        wait_until(lambda: any(leader.requested for leader in consumer._core._reader._leaders.values()))
         consumer.renew(*jobs)
         assert overlaps == [False]
 

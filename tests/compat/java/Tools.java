@@ -27,7 +27,7 @@ public final class Tools {
     }
 
     public static void main(String[] args) throws Exception {
-        PrintStream answers = System.out;
+        PrintStream responses = System.out;
         PrintStream log = System.err;
         BufferedReader commands = new BufferedReader(new InputStreamReader(System.in, StandardCharsets.US_ASCII));
         Exit.setExitProcedure(Tools::exit);
@@ -56,8 +56,8 @@ public final class Tools {
             System.out.flush();
             System.setErr(log);
             Base64.Encoder encoder = Base64.getEncoder();
-            answers.println((status == null ? 0 : status) + " " + encoder.encodeToString(out.toByteArray()) + " " + encoder.encodeToString(err.toByteArray()));
-            answers.flush();
+            responses.println((status == null ? 0 : status) + " " + encoder.encodeToString(out.toByteArray()) + " " + encoder.encodeToString(err.toByteArray()));
+            responses.flush();
         }
         Runtime.getRuntime().halt(0);
     }

@@ -10,7 +10,7 @@ from __future__ import annotations
 from random import Random
 from typing import Any, Protocol
 
-from tests.golden.lab import Answer, Lab, differences
+from tests.golden.lab import Lab, Observation, differences
 
 Step = tuple[str, dict[str, Any]]
 SHOWN_STEPS = 15
@@ -35,14 +35,14 @@ class Draws(Protocol):
     def step(self) -> Step:
         """Choose the next step."""
 
-    def learn(self, step: Step, answer: Answer) -> None:
+    def learn(self, step: Step, response: Observation) -> None:
         """Observe the first side's response."""
 
 
 def compare(sides: tuple[World, World], draws: Draws, *, steps: int) -> tuple[int, list[str]]:
     """Run steps on both sides until responses differ. Return the number that matched, and the difference."""
     one, other = sides
-    told: list[str] = []
+    results: list[str] = []
     for _ in range(steps):
         name, arguments = step = draws.step()
         expected = getattr(one, name)(**arguments)
@@ -50,9 +50,9 @@ def compare(sides: tuple[World, World], draws: Draws, *, steps: int) -> tuple[in
             break  # the first side did not finish the step, so there is no response to compare with
         found = getattr(other, name)(**arguments)
         if not other.settle():
-            return len(told), [*told[-SHOWN_STEPS:], f"{name} {arguments}: this does not end"]
+            return len(results), [*results[-SHOWN_STEPS:], f"{name} {arguments}: this does not end"]
         if different := differences(expected, found):
-            return len(told), [*told[-SHOWN_STEPS:], f"{name} {arguments}", *different]
-        told.append(f"{name} {arguments} -> {expected}")
+            return len(results), [*results[-SHOWN_STEPS:], f"{name} {arguments}", *different]
+        results.append(f"{name} {arguments} -> {expected}")
         draws.learn(step, expected)
-    return len(told), []
+    return len(results), []

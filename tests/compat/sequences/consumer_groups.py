@@ -26,7 +26,7 @@ from ottla._protocol.messages.offset_commit import (
 from ottla._protocol.versions import ApiKey
 from ottla.errors import ErrorCode
 from tests.compat.sequences import Step
-from tests.golden.lab import Answer, Lab
+from tests.golden.lab import Lab, Observation
 
 MEMBERS = 4
 GROUP_CONFIG = 32
@@ -46,8 +46,8 @@ class World:
         self.group = lab.name("group")
         at_once = AlterableConfig(name="consumer.assignment.interval.ms", config_operation=0, value="0")
         resource = AlterConfigsResource(resource_type=GROUP_CONFIG, resource_name=self.group, configs=(at_once,))
-        answer = lab.call(ApiKey.INCREMENTAL_ALTER_CONFIGS, IncrementalAlterConfigsRequest(resources=(resource,)))
-        assert answer.responses[0].error_code is ErrorCode.NONE, answer
+        response = lab.call(ApiKey.INCREMENTAL_ALTER_CONFIGS, IncrementalAlterConfigsRequest(resources=(resource,)))
+        assert response.responses[0].error_code is ErrorCode.NONE, response
         lab.settle()
 
     def settle(self) -> bool:
@@ -61,7 +61,7 @@ class World:
 
     def beat(
         self, member: int, epoch: int, owned: Owned | None, subscription: tuple[int, ...] | None, **fields: Any
-    ) -> Answer:
+    ) -> Observation:
         version = fields.pop("version")
         rows = None
         if owned is not None:
@@ -78,11 +78,11 @@ class World:
             subscribed_topic_names=names,
             **fields,
         )
-        answer = self.lab.call(ApiKey.CONSUMER_GROUP_HEARTBEAT, request, version=version)
-        told = self._assigned(answer.assignment)
-        return [answer.error_code.name, answer.member_epoch, told, answer.heartbeat_interval_ms]
+        response = self.lab.call(ApiKey.CONSUMER_GROUP_HEARTBEAT, request, version=version)
+        results = self._assigned(response.assignment)
+        return [response.error_code.name, response.member_epoch, results, response.heartbeat_interval_ms]
 
-    def describe(self) -> Answer:
+    def describe(self) -> Observation:
         request = ConsumerGroupDescribeRequest(group_ids=(self.group,))
         (found,) = self.lab.call(ApiKey.CONSUMER_GROUP_DESCRIBE, request, version=1).groups
         members = [
@@ -99,7 +99,7 @@ class World:
         epochs = [found.group_epoch, found.assignment_epoch if members else None]
         return [found.error_code.name, found.group_state, epochs, found.assignor_name, sorted(members)]
 
-    def commit(self, member: int, epoch: int, version: int) -> Answer:
+    def commit(self, member: int, epoch: int, version: int) -> Observation:
         named = {"topic_id": self.topic_ids[0]} if version >= 10 else {"name": self.topics[0]}
         row = OffsetCommitRequestPartition(partition_index=0, committed_offset=7, committed_metadata="")
         request = OffsetCommitRequest(
@@ -108,7 +108,7 @@ class World:
             member_id=f"member-{member}",
             topics=(OffsetCommitRequestTopic(partitions=(row,), **named),),
         )
-        return self.lab.ask(ApiKey.OFFSET_COMMIT, request, version=version)
+        return self.lab.request(ApiKey.OFFSET_COMMIT, request, version=version)
 
 
 WEIGHTS = {"join": 10, "beat": 50, "leave": 5, "pause": 3, "describe": 12, "commit": 8, "subscribe": 5}
@@ -154,13 +154,13 @@ class Draws:
             "version": random.choice((0, 1)),
         }
 
-    def learn(self, step: Step, answer: Answer) -> None:
+    def learn(self, step: Step, response: Observation) -> None:
         name, arguments = step
-        if name != "beat" or answer[0] != ErrorCode.NONE.name:
+        if name != "beat" or response[0] != ErrorCode.NONE.name:
             return
         member = arguments["member"]
-        self._epochs[member] = max(answer[1], 0)
-        if answer[1] < 0:
+        self._epochs[member] = max(response[1], 0)
+        if response[1] < 0:
             self._assigned[member] = None
-        elif answer[2] is not None:
-            self._assigned[member] = answer[2]
+        elif response[2] is not None:
+            self._assigned[member] = response[2]

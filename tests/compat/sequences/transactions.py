@@ -28,7 +28,7 @@ from ottla._protocol.versions import ApiKey
 from ottla.errors import ErrorCode
 from tests.compat.sequences import Step
 from tests.golden.batch import T0_MS, summary_of_batches
-from tests.golden.lab import Answer, Lab
+from tests.golden.lab import Lab, Observation
 from tests.golden.lab import versions as versions_of
 from tests.golden.probes.transactions import Client
 
@@ -67,19 +67,19 @@ class World:
     def _id(self, number: int) -> int:
         return self._producer_ids[number] if 0 <= number < len(self._producer_ids) else number
 
-    def init(self, who: int | None, producer: int, epoch: int, version: int) -> Answer:
+    def init(self, who: int | None, producer: int, epoch: int, version: int) -> Observation:
         request = InitProducerIdRequest(
             transactional_id=None if who is None else self.transactional_ids[who],
             transaction_timeout_ms=60_000,
             producer_id=self._id(producer),
             producer_epoch=epoch,
         )
-        answer = self.lab.call(ApiKey.INIT_PRODUCER_ID, request, version=version)
-        return [answer.error_code.name, self._number(answer.producer_id), answer.producer_epoch]
+        response = self.lab.call(ApiKey.INIT_PRODUCER_ID, request, version=version)
+        return [response.error_code.name, self._number(response.producer_id), response.producer_epoch]
 
     def add(
         self, who: int, producer: int, epoch: int, partitions: tuple[int, ...], version: int, verify_only: bool
-    ) -> Answer:
+    ) -> Observation:
         topics = (AddPartitionsToTxnTopic(name=self.topic, partitions=partitions),)
         named = (self.transactional_ids[who], self._id(producer), epoch)
         if version < 4:
@@ -95,18 +95,18 @@ class World:
                 topics=topics,
             )
             request = AddPartitionsToTxnRequest(transactions=(one,))
-        return self.lab.ask(ApiKey.ADD_PARTITIONS_TO_TXN, request, version=version)
+        return self.lab.request(ApiKey.ADD_PARTITIONS_TO_TXN, request, version=version)
 
-    def add_offsets(self, who: int, producer: int, epoch: int, version: int) -> Answer:
+    def add_offsets(self, who: int, producer: int, epoch: int, version: int) -> Observation:
         request = AddOffsetsToTxnRequest(
             transactional_id=self.transactional_ids[who],
             producer_id=self._id(producer),
             producer_epoch=epoch,
             group_id=self.group,
         )
-        return self.lab.ask(ApiKey.ADD_OFFSETS_TO_TXN, request, version=version)
+        return self.lab.request(ApiKey.ADD_OFFSETS_TO_TXN, request, version=version)
 
-    def commit(self, who: int, producer: int, epoch: int, version: int, partition: int, offset: int) -> Answer:
+    def commit(self, who: int, producer: int, epoch: int, version: int, partition: int, offset: int) -> Observation:
         row = TxnOffsetCommitRequestPartition(partition_index=partition, committed_offset=offset, committed_metadata="")
         request = TxnOffsetCommitRequest(
             transactional_id=self.transactional_ids[who],
@@ -115,17 +115,17 @@ class World:
             producer_epoch=epoch,
             topics=(TxnOffsetCommitRequestTopic(name=self.topic, partitions=(row,)),),
         )
-        return self.lab.ask(ApiKey.TXN_OFFSET_COMMIT, request, version=version)
+        return self.lab.request(ApiKey.TXN_OFFSET_COMMIT, request, version=version)
 
-    def end(self, who: int, producer: int, epoch: int, version: int, committed: bool) -> Answer:
+    def end(self, who: int, producer: int, epoch: int, version: int, committed: bool) -> Observation:
         request = EndTxnRequest(
             transactional_id=self.transactional_ids[who],
             producer_id=self._id(producer),
             producer_epoch=epoch,
             committed=committed,
         )
-        answer = self.lab.call(ApiKey.END_TXN, request, version=version)
-        return [answer.error_code.name, self._number(answer.producer_id), answer.producer_epoch]
+        response = self.lab.call(ApiKey.END_TXN, request, version=version)
+        return [response.error_code.name, self._number(response.producer_id), response.producer_epoch]
 
     def produce(
         self,
@@ -137,7 +137,7 @@ class World:
         sequence: int,
         count: int,
         transactional: bool,
-    ) -> Answer:
+    ) -> Observation:
         records = build_batch(
             [(b"k", b"v", T0_MS, ())] * count,
             producer_id=self._id(producer),
@@ -153,9 +153,9 @@ class World:
             timeout_ms=5_000,
             topic_data=(TopicProduceData(partition_data=data, **named),),
         )
-        return self.lab.ask(ApiKey.PRODUCE, request, version=version)
+        return self.lab.request(ApiKey.PRODUCE, request, version=version)
 
-    def read(self, partition: int, committed: bool) -> Answer:
+    def read(self, partition: int, committed: bool) -> Observation:
         wanted = FetchPartition(partition=partition, fetch_offset=0, partition_max_bytes=1 << 20)
         request = FetchRequest(
             max_wait_ms=0,
@@ -168,10 +168,10 @@ class World:
         end = batches[-1]["offsets"][1] + 1 if batches else 0
         # Kafka may list aborted transactions beyond the returned records, which clients ignore.
         aborted = [txn for txn in found.aborted_transactions or () if txn.first_offset < end]
-        told = sorted((txn.first_offset, self._number(txn.producer_id)) for txn in aborted)
-        return [found.error_code.name, batches, found.high_watermark, found.last_stable_offset, told]
+        results = sorted((txn.first_offset, self._number(txn.producer_id)) for txn in aborted)
+        return [found.error_code.name, batches, found.high_watermark, found.last_stable_offset, results]
 
-    def list_offsets(self, partition: int, committed: bool, timestamp: int) -> Answer:
+    def list_offsets(self, partition: int, committed: bool, timestamp: int) -> Observation:
         wanted = ListOffsetsPartition(partition_index=partition, timestamp=timestamp)
         request = ListOffsetsRequest(
             replica_id=-1,
@@ -182,13 +182,13 @@ class World:
         is_now = found.timestamp > T0_MS + 10**9  # markers carry the current time
         return [found.error_code.name, found.offset, found.leader_epoch, "now" if is_now else found.timestamp]
 
-    def describe(self, who: int) -> Answer:
+    def describe(self, who: int) -> Observation:
         state = self.lab.transaction(self.transactional_ids[who])
-        told = [state.error_code.name, state.transaction_state, state.transaction_start_time_ms >= 0]
+        results = [state.error_code.name, state.transaction_state, state.transaction_start_time_ms >= 0]
         topics = sorted([self.lab.plain(topic.topic), sorted(topic.partitions)] for topic in state.topics)
-        return [*told, self._number(state.producer_id), state.producer_epoch, topics]
+        return [*results, self._number(state.producer_id), state.producer_epoch, topics]
 
-    def producers(self, partition: int) -> Answer:
+    def producers(self, partition: int) -> Observation:
         request = DescribeProducersRequest(topics=(TopicRequest(name=self.topic, partition_indexes=(partition,)),))
         (found,) = self.lab.call(ApiKey.DESCRIBE_PRODUCERS, request).topics[0].partitions
         rows = [
@@ -203,11 +203,11 @@ class World:
         ]
         return [found.error_code.name, sorted(rows)]
 
-    def fetch_offsets(self, partition: int, require_stable: bool) -> Answer:
+    def fetch_offsets(self, partition: int, require_stable: bool) -> Observation:
         topics = (OffsetFetchRequestTopics(name=self.topic, partition_indexes=(partition,)),)
         wanted = OffsetFetchRequestGroup(group_id=self.group, topics=topics)
         request = OffsetFetchRequest(groups=(wanted,), require_stable=require_stable)
-        return self.lab.ask(ApiKey.OFFSET_FETCH, request, version=9)
+        return self.lab.request(ApiKey.OFFSET_FETCH, request, version=9)
 
 
 WEIGHTS = {
@@ -244,14 +244,14 @@ class Draws:
             name = "init"
         return name, getattr(self, f"_{name}")(who)
 
-    def learn(self, step: Step, answer: Answer) -> None:
+    def learn(self, step: Step, response: Observation) -> None:
         name, arguments = step
-        if name in ("init", "end") and answer[0] == ErrorCode.NONE.name and answer[1] >= 0:
-            self._known = max(self._known, answer[1] + 1)
+        if name in ("init", "end") and response[0] == ErrorCode.NONE.name and response[1] >= 0:
+            self._known = max(self._known, response[1] + 1)
             if arguments["who"] is not None:
-                self._owners[arguments["who"]] = (answer[1], answer[2])
-        elif name == "produce" and isinstance(answer, dict):
-            (row,) = answer["responses"][0]["partition_responses"]
+                self._owners[arguments["who"]] = (response[1], response[2])
+        elif name == "produce" and isinstance(response, dict):
+            (row,) = response["responses"][0]["partition_responses"]
             if "error_code" not in row:
                 at = (arguments["producer"], arguments["epoch"], arguments["partition"])
                 self._sequences[at] = arguments["sequence"] + arguments["count"]

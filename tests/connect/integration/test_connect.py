@@ -26,9 +26,9 @@ def test_responses_match_kafka_connect(servers: str, tmp_path: Path) -> None:
     """Some 170 calls that were sent to Kafka Connect 4.3.1, in the same order."""
     with distributed(servers, tmp_path) as worker:
         for chapter, run in CHAPTERS.items():
-            worker.rest.answers = []
+            worker.rest.responses = []
             run(worker.rest, "golden")
-            assert differences(chapter, worker.rest.answers) == []
+            assert differences(chapter, worker.rest.responses) == []
 
 
 @pytest.mark.slow
@@ -53,7 +53,7 @@ def test_a_file_flows_through_a_topic_into_another(servers: str, tmp_path: Path)
 
 
 @pytest.mark.slow
-def test_a_sink_skips_aborted_records_unless_it_asks_for_them(servers: str, tmp_path: Path) -> None:
+def test_a_sink_skips_aborted_records_unless_it_requests_them(servers: str, tmp_path: Path) -> None:
     with Producer(servers, transactional_id="payments") as producer:
         producer.init_transactions()
         producer.begin_transaction()
@@ -84,12 +84,12 @@ def test_a_sink_fails_at_records_that_were_deleted_before_it_read_them(servers: 
         admin.groups.set_offsets("connect-expiring", {at: OffsetAndMetadata(1)})
         admin.topics.delete_records({at: 3})
         sink = {"connector.class": "FileStreamSink", "topics": at.topic, "file": "out"}
-        worker.rest.ask("PUT", "/connectors/expiring/config", sink)
+        worker.rest.request("PUT", "/connectors/expiring/config", sink)
         status = "/connectors/expiring/status"
         worker.rest.until(status, lambda found: "expiring-0: offsets 1 to 2 were deleted before" in str(found))
         assert (admin.offsets.committed("connect-expiring")[at].offset, lines_of(tmp_path / "out")) == (1, [])
 
-        worker.rest.ask(
+        worker.rest.request(
             "PUT", "/connectors/expiring/config", sink | {"consumer.override.auto.offset.reset": "earliest"}
         )
         wait_until(lambda: lines_of(tmp_path / "out") == ["3"], timeout_s=PATIENCE_S)
@@ -110,8 +110,8 @@ def test_connectors_survive_a_killed_worker(servers: str, tmp_path: Path) -> Non
         worker.rest.until(
             "/connectors/survivor/offsets", lambda found: found["offsets"][0]["offset"] == {"position": 14}
         )
-        _, _, answer = worker.rest.ask("GET", "/connectors/survivor")
-        assert json.dumps(answer).count("survivor") > 1
+        _, _, response = worker.rest.request("GET", "/connectors/survivor")
+        assert json.dumps(response).count("survivor") > 1
 
 
 @pytest.mark.slow
@@ -192,7 +192,7 @@ def test_workers_share_the_work_and_take_over(servers: str, tmp_path: Path) -> N
     settings = {"group_id": "shared", "config_storage_topic": "shared-configs", "session_timeout_ms": "6000"}
 
     def workers_of(worker: ConnectWorker) -> list[str]:
-        _, _, found = worker.rest.ask("GET", "/connectors?expand=status")
+        _, _, found = worker.rest.request("GET", "/connectors?expand=status")
         tasks = [task for one in found.values() if "status" in one for task in one["status"]["tasks"]]
         return [task["worker_id"] for task in tasks if task["state"] == "RUNNING"]
 
@@ -205,9 +205,9 @@ def test_workers_share_the_work_and_take_over(servers: str, tmp_path: Path) -> N
             file.write_text(f"{number}\n")
             make_source(worker, file, f"shared-{number}")
         wait_until(lambda: sorted(Counter(workers_of(one)).values()) == [2, 2], f"{workers_of(one)}")
-        assert two.rest.ask("POST", "/connectors/shared-0/tasks/0/restart")[0] == 204
-        assert one.rest.ask("POST", "/connectors/shared-0/tasks/0/restart")[0] == 204
+        assert two.rest.request("POST", "/connectors/shared-0/tasks/0/restart")[0] == 204
+        assert one.rest.request("POST", "/connectors/shared-0/tasks/0/restart")[0] == 204
         one.kill()
         rest = two.rest.address.removeprefix("http://")
         wait_until(lambda: workers_of(two) == [rest] * 4, f"{workers_of(two)}")
-        assert two.rest.ask("DELETE", "/connectors/shared-0")[0] == 204
+        assert two.rest.request("DELETE", "/connectors/shared-0")[0] == 204

@@ -46,7 +46,7 @@ def secured(tmp_path: Path, ottla: Ottla, monkeypatch: pytest.MonkeyPatch) -> It
 
 
 def put(worker: ConnectWorker, name: str, config: dict[str, str]) -> None:
-    status, _, response = worker.rest.ask("PUT", f"/connectors/{name}/config", config)
+    status, _, response = worker.rest.request("PUT", f"/connectors/{name}/config", config)
     assert status in (200, 201), response
 
 
@@ -72,18 +72,18 @@ def test_the_documented_acls(secured: str, tmp_path: Path, ottla: Ottla, exactly
     cast = {"transforms": "a", "transforms.a.type": "Cast$Value", "transforms.a.spec": "int32"}
     settings = login("worker") | login("connectors", "consumer.") | {"exactly.once.source.support": exactly_once}
     with distributed(secured, tmp_path, authentication_method="NONE", **settings) as worker:
-        status, _, response = worker.rest.ask("PUT", "/connectors/in/config", source)
+        status, _, response = worker.rest.request("PUT", "/connectors/in/config", source)
         assert (status, "set producer.security.protocol" in response["message"]) == (400, True)
         producer = login("connectors", "producer.override.")
         put(worker, "in", source | producer)
         put(worker, "out", sink | producer | cast)
         assert [post(text).status_code for text in ("one", "2")] == [204, 204]
         wait_until(lambda: lines_of(out) == ["2"], (tmp_path / "worker.log").read_text)
-        worker.rest.ask("PUT", "/connectors/out/stop")
+        worker.rest.request("PUT", "/connectors/out/stop")
         worker.rest.until("/connectors/out/status", lambda found: found["connector"]["state"] == "STOPPED")
         put(worker, "out", sink | producer)
-        assert worker.rest.ask("POST", "/connectors/out/replay")[2] == {"sent": 1, "failed": 0}
-        assert worker.rest.ask("DELETE", "/connectors/out/offsets")[0] == 200
+        assert worker.rest.request("POST", "/connectors/out/replay")[2] == {"sent": 1, "failed": 0}
+        assert worker.rest.request("DELETE", "/connectors/out/offsets")[0] == 200
 
         put(worker, "in", source | producer | {"topic": "private", "port": str(port := free_port())})
         for acl in (("describe", "topic:private"), ("write", "topic:private")):  # without and with its metadata

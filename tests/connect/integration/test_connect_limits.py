@@ -23,7 +23,7 @@ def login(user: str, prefix: str = "") -> dict[str, str]:
 
 def create_stopped(worker: ConnectWorker, name: str, config: dict[str, str]) -> None:
     body = {"name": name, "config": config, "initial_state": "STOPPED"}
-    status, _, response = worker.rest.ask("POST", "/connectors", body)
+    status, _, response = worker.rest.request("POST", "/connectors", body)
     assert status == 201, response
 
 
@@ -48,18 +48,18 @@ def test_a_sources_offsets_topic_is_used_with_its_login(tmp_path: Path) -> None:
 
         def check_denied() -> None:
             for method, body in (("GET", None), ("PATCH", OFFSETS), ("DELETE", None)):
-                status, _, response = worker.rest.ask(method, "/connectors/eve/offsets", body)
+                status, _, response = worker.rest.request(method, "/connectors/eve/offsets", body)
                 assert (status, "authorization failed" in response["message"]) == (500, True), response
 
         check_denied()
         assert "payroll" not in {view.name for view in admin.topics.list_topics()}
-        assert worker.rest.ask("PATCH", "/connectors/ann/offsets", OFFSETS)[0] == 200
-        assert worker.rest.ask("GET", "/connectors/ann/offsets")[2] == OFFSETS
+        assert worker.rest.request("PATCH", "/connectors/ann/offsets", OFFSETS)[0] == 200
+        assert worker.rest.request("GET", "/connectors/ann/offsets")[2] == OFFSETS
         assert "payroll" in {view.name for view in admin.topics.list_topics()}
         check_denied()
 
         (tmp_path / "in").write_text("hello\n")  # the task reads and commits its offsets in the same way
-        assert worker.rest.ask("PUT", "/connectors/ann/resume")[0] == 202
+        assert worker.rest.request("PUT", "/connectors/ann/resume")[0] == 202
         worker.rest.until("/connectors/ann/offsets", lambda found: len(found["offsets"]) == 2)
 
 
@@ -75,6 +75,6 @@ def test_a_replay_runs_in_a_separate_process(servers: str, tmp_path: Path) -> No
     with distributed(servers, tmp_path, plugin_path=str(plugins), ottla_allowed_paths=str(data)) as worker:
         create_stopped(worker, "with", sink | transform | letters)
         create_stopped(worker, "without", sink)
-        assert worker.rest.ask("POST", "/connectors/with/replay")[2] == {"sent": 1, "failed": 0}
+        assert worker.rest.request("POST", "/connectors/with/replay")[2] == {"sent": 1, "failed": 0}
         assert lines_of(data / "out") == [str(worker.process.pid)]
-        assert worker.rest.ask("POST", "/connectors/without/replay")[0] == 400
+        assert worker.rest.request("POST", "/connectors/without/replay")[0] == 400

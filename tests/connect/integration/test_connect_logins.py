@@ -106,7 +106,7 @@ def test_a_push_source_survives_what_it_cannot_write(servers: str, tmp_path: Pat
             except httpx.ConnectError:
                 return 0
 
-        assert worker.rest.ask("PUT", "/connectors/push/config", config)[0] == 201
+        assert worker.rest.request("PUT", "/connectors/push/config", config)[0] == 201
         wait_until(lambda: post(json=1, headers={"Authorization": "Bearer wrong"}) == 401)
         assert post(json=1, headers={"Host": "evil.example"}) == 403
         assert post(json=1, headers={"Origin": "https://evil.example"}) == 403
@@ -117,14 +117,14 @@ def test_a_push_source_survives_what_it_cannot_write(servers: str, tmp_path: Pat
         assert post(json="last") == 204
         assert read_json_values(servers, topic, 1) == ["last"]
 
-        status, _, body = worker.rest.ask("PATCH", "/connectors/push/config", {"port": "1"})
+        status, _, body = worker.rest.request("PATCH", "/connectors/push/config", {"port": "1"})
         assert (status, "give token again" in body["message"]) == (400, True)
-        assert worker.rest.ask("PATCH", "/connectors/push/config", {"max.request.bytes": "9"})[0] == 200
+        assert worker.rest.request("PATCH", "/connectors/push/config", {"max.request.bytes": "9"})[0] == 200
         if exactly_once == "enabled":
             return
         sink = {"connector.class": "FileStreamSink", "topics": topic}
-        assert worker.rest.ask("PUT", "/connectors/stdout/config", sink)[0] == 201
+        assert worker.rest.request("PUT", "/connectors/stdout/config", sink)[0] == 201
         worker.rest.until("/connectors/stdout/status", lambda found: "file is not set" in json.dumps(found))
         source = {"connector.class": "FileStreamSource", "topic": topic, "file": str(tmp_path / "missing")}
-        assert worker.rest.ask("PUT", "/connectors/missing/config", source)[0] == 201
+        assert worker.rest.request("PUT", "/connectors/missing/config", source)[0] == 201
         wait_until(lambda: f"{tmp_path}/missing does not exist" in (tmp_path / "worker.log").read_text())

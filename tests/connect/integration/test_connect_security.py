@@ -18,7 +18,7 @@ PYTHON = {"transforms": "t", "transforms.t.type": "ottla.PythonTransform"}
 
 
 def put(worker: ConnectWorker, name: str, config: dict[str, str]) -> Any:
-    return worker.rest.ask("PUT", f"/connectors/{name}/config", config)[0]
+    return worker.rest.request("PUT", f"/connectors/{name}/config", config)[0]
 
 
 def test_only_the_operators_configuration_is_exempt(servers: str, tmp_path: Path) -> None:
@@ -40,12 +40,12 @@ def test_only_the_operators_configuration_is_exempt(servers: str, tmp_path: Path
     with alone(servers, tmp_path, config) as worker:
         wait_until(lambda: lines_of(tmp_path / "out.txt") == ["hello!"], "the operator's connectors do not run")
         (tmp_path / "trio.py").write_text(CANARY)
-        assert worker.rest.ask("POST", "/connectors/write/tasks/0/restart")[0] == 204
-        assert worker.rest.ask("GET", "/connector-plugins/canary:x/config")[0] == 404
+        assert worker.rest.request("POST", "/connectors/write/tasks/0/restart")[0] == 204
+        assert worker.rest.request("GET", "/connector-plugins/canary:x/config")[0] == 404
         for function in ("canary:x", "own:change", "json:loads"):
             assert put(worker, "new", SOURCE | PYTHON | {"transforms.t.function": function}) == 400
         assert put(worker, "new", SOURCE | {"file": "in.txt"}) == 400
-        assert worker.rest.ask("PATCH", "/connectors/write/config", {"topics": "other"})[0] == 400
+        assert worker.rest.request("PATCH", "/connectors/write/config", {"topics": "other"})[0] == 400
         (tmp_path / "in.txt").write_text("hello\nagain\n")
         wait_until(lambda: "again!" in lines_of(tmp_path / "out.txt"), "the task does not restart")
     assert not (tmp_path / "imported").exists()
@@ -67,11 +67,11 @@ def test_a_worker_of_a_group(servers: str, tmp_path: Path, monkeypatch: pytest.M
         worker.rest.until("/connectors/good/offsets", lambda found: found["offsets"])
         worker.rest.until("/connectors/bad/status", lambda found: "cannot be read" in str(found))
         for path in ("/connectors?expand=status&expand=info", "/connectors/bad/tasks", "/converters"):
-            assert "tweety" not in str(worker.rest.ask("GET", path))
+            assert "tweety" not in str(worker.rest.request("GET", path))
         assert put(worker, "named", SOURCE | {"file": str(data / "in.txt"), "topic": "${env:CANARY}"}) == 201
         worker.rest.until("/connectors/named/topics", lambda found: found["named"]["topics"])
-        assert worker.rest.ask("PATCH", "/connectors/named/config", {"topic": "plain"})[0] == 200
-        assert "tweety" not in str(worker.rest.ask("GET", "/connectors/named/topics"))
+        assert worker.rest.request("PATCH", "/connectors/named/config", {"topic": "plain"})[0] == 200
+        assert "tweety" not in str(worker.rest.request("GET", "/connectors/named/topics"))
         for headers, status in (
             ({"host": "rebound.test"}, 403),
             ({"host": "connect.test:8083", "origin": "http://connect.test:8083"}, 200),

@@ -75,29 +75,29 @@ def test_http_push_responds_after_the_write(servers: str, tmp_path: Path) -> Non
         headers = {"Content-Type": "application/json", "Authorization": f"Bearer {token}"}
         request = urllib.request.Request(f"http://127.0.0.1:{port}/orders", b'[{"id":1},{"id":2}]', headers)
         try:
-            with urllib.request.urlopen(request, timeout=30) as answer:
-                return int(answer.status)
-        except urllib.error.HTTPError as refused:
-            with refused:
-                return refused.code
+            with urllib.request.urlopen(request, timeout=30) as response:
+                return int(response.status)
+        except urllib.error.HTTPError as rejected:
+            with rejected:
+                return rejected.code
         except OSError:
             return 0
 
     with alone(servers, tmp_path, config_file(tmp_path, push=settings)) as worker:
         wait_until(lambda: post("wrong") == 401, "nobody listens")
         assert post("secret") == 204
-        assert worker.rest.ask("GET", "/connectors/push/config")[2]["token"] == "[hidden]"
+        assert worker.rest.request("GET", "/connectors/push/config")[2]["token"] == "[hidden]"
     assert read_json_values(servers, "pushed", 2) == [{"id": 1}, {"id": 2}]
 
 
 def test_http_sink_retries_and_reports_rejected_records(servers: str, tmp_path: Path) -> None:
     taken: list[Any] = []
-    answers = [503, 200, 400]
+    responses = [503, 200, 400]
 
     class Hook(BaseHTTPRequestHandler):
         def do_POST(self) -> None:
             body = self.rfile.read(int(self.headers["Content-Length"]))
-            status = answers.pop(0) if answers else 200
+            status = responses.pop(0) if responses else 200
             taken.append((json.loads(body), status))
             self.send_response(status)
             self.send_header("Content-Length", "0")

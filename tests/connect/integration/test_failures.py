@@ -32,7 +32,7 @@ def worker(servers: str, tmp_path_factory: pytest.TempPathFactory) -> Iterator[C
 
 
 def put(worker: ConnectWorker, name: str, **settings: Any) -> None:
-    status, _, response = worker.rest.ask("PUT", f"/connectors/{name}/config", texts(settings))
+    status, _, response = worker.rest.request("PUT", f"/connectors/{name}/config", texts(settings))
     assert status in (200, 201), response
 
 
@@ -72,12 +72,12 @@ def test_a_file_sink_reads_a_recreated_topic_from_its_beginning(
         check()
         recreate(count)
     check()
-    worker.rest.ask("PUT", "/connectors/files/stop")
+    worker.rest.request("PUT", "/connectors/files/stop")
     worker.rest.until("/connectors/files/status", lambda found: found["connector"]["state"] == "STOPPED")
     recreate(9)
-    worker.rest.ask("PUT", "/connectors/files/resume")
+    worker.rest.request("PUT", "/connectors/files/resume")
     check()
-    worker.rest.ask("DELETE", "/connectors/files")
+    worker.rest.request("DELETE", "/connectors/files")
 
 
 @pytest.mark.parametrize("cause", ["transform", "size", "limit"])
@@ -92,7 +92,7 @@ def test_the_records_before_a_failed_one_are_written_once(
     make_source(worker, file, cause, **(cast if cause == "transform" else {}))
     worker.rest.until(f"/connectors/{cause}/status", lambda found: "Tolerance exceeded" in str(found))
     assert [record.value for record in records_in(servers, cause)] == [b"1", b"2"]
-    assert worker.rest.ask("GET", f"/connectors/{cause}/offsets")[2]["offsets"][0]["offset"] == {"position": 4}
+    assert worker.rest.request("GET", f"/connectors/{cause}/offsets")[2]["offsets"][0]["offset"] == {"position": 4}
 
 
 def test_a_dead_letter_that_is_still_too_large_blocks_no_replay(
@@ -103,9 +103,9 @@ def test_a_dead_letter_that_is_still_too_large_blocks_no_replay(
         for value in (b"1", b'"%s"' % (b"x" * 20_000), b"2"):
             producer.send_and_wait("wide", value, headers=[("__connect.errors.topic", b"narrow")])
     make_source(worker, tmp_path / "in", "narrow", errors_deadletterqueue_topic_name="wide")
-    assert worker.rest.ask("POST", "/connectors/narrow/replay")[2] == {"sent": 2, "failed": 1}
+    assert worker.rest.request("POST", "/connectors/narrow/replay")[2] == {"sent": 2, "failed": 1}
     assert [record.value for record in records_in(servers, "narrow")] == [b"1", b"2"]
-    worker.rest.ask("DELETE", "/connectors/narrow")
+    worker.rest.request("DELETE", "/connectors/narrow")
 
 
 def test_a_rejected_record_of_any_size_becomes_a_dead_letter(
@@ -127,11 +127,11 @@ def test_a_rejected_record_of_any_size_becomes_a_dead_letter(
         worker.rest.until(f"/connectors/{name}/topics", lambda found: "large-1" in str(found))
         wait_until(lambda: len(records_in(servers, name)) == 2)  # noqa: B023
         assert [letter.value for letter in records_in(servers, name)] == values
-    assert worker.rest.ask("POST", "/connectors/created/replay")[2] == {"sent": 0, "failed": 2}
+    assert worker.rest.request("POST", "/connectors/created/replay")[2] == {"sent": 0, "failed": 2}
     worker.rest.until("/connectors/own-limit/status", lambda found: "own-limit: raise its max.message" in str(found))
-    assert worker.rest.ask("GET", "/connectors/own-limit/offsets")[2] == {"offsets": []}
+    assert worker.rest.request("GET", "/connectors/own-limit/offsets")[2] == {"offsets": []}
     for name in ("created", "plain", "own-limit"):
-        worker.rest.ask("DELETE", f"/connectors/{name}")
+        worker.rest.request("DELETE", f"/connectors/{name}")
 
 
 def test_a_file_sink_writes_the_records_before_a_tombstone_that_stops_it(
@@ -142,7 +142,7 @@ def test_a_file_sink_writes_the_records_before_a_tombstone_that_stops_it(
     put(worker, "strict", connector_class="FilesSink", topics="deleted", directory=tmp_path, format="avro")
     worker.rest.until("/connectors/strict/status", lambda found: "set behavior.on.null.values=ignore" in str(found))
     assert [file.name for file in tmp_path.glob("*.avro")] == ["deleted+0+0000000000+0000000001.avro"]
-    worker.rest.ask("DELETE", "/connectors/strict")
+    worker.rest.request("DELETE", "/connectors/strict")
 
 
 def test_a_file_sink_under_a_new_name_is_rejected(servers: str, worker: ConnectWorker, tmp_path: Path) -> None:
@@ -151,22 +151,24 @@ def test_a_file_sink_under_a_new_name_is_rejected(servers: str, worker: ConnectW
     sink = {"connector_class": "FilesSink", "topics": "twice", "directory": tmp_path, "format": "txt", "max_age_ms": 1}
     put(worker, "first", **sink)
     wait_until(lambda: list(tmp_path.glob("*.txt")))
-    worker.rest.ask("DELETE", "/connectors/first")
+    worker.rest.request("DELETE", "/connectors/first")
 
     def response(**more: str) -> Any:
         config = texts(sink | {"name": "second"} | more)
-        return worker.rest.ask("POST", "/connectors", {"name": "second", "config": config, "initial_state": "STOPPED"})
+        return worker.rest.request(
+            "POST", "/connectors", {"name": "second", "config": config, "initial_state": "STOPPED"}
+        )
 
     for more in ({}, {"topics": "", "topics_regex": "tw.*"}, {"path": "{time:yyyy}", "format": "csv"}):
         status, _, body = response(**more)
         assert (status, "the connector first writes twice" in body["message"]) == (400, True)
     for more in ({"topics": "other"}, {"path": "{topic}"}, {"writer_name": "first"}, {"on_other_writer": "continue"}):
         assert response(**more)[0] == 201
-        worker.rest.ask("DELETE", "/connectors/second")
+        worker.rest.request("DELETE", "/connectors/second")
     with Admin(servers) as admin:
         admin.topics.delete("twice")
     wait_until(lambda: response()[0] == 201)
-    worker.rest.ask("DELETE", "/connectors/second")
+    worker.rest.request("DELETE", "/connectors/second")
 
 
 def test_a_dead_letter_cannot_choose_another_target(servers: str, worker: ConnectWorker, tmp_path: Path) -> None:
@@ -180,8 +182,8 @@ def test_a_dead_letter_cannot_choose_another_target(servers: str, worker: Connec
     sink = {"connector_class": "FileStreamSink", "file": tmp_path / "out", "topics": "genuine"}
     put(worker, "genuine-out", errors_deadletterqueue_topic_name="forged-out", **sink)
     for name in ("genuine", "genuine-out"):
-        assert worker.rest.ask("POST", f"/connectors/{name}/replay")[2] == {"sent": 1, "failed": 2}
-        worker.rest.ask("DELETE", f"/connectors/{name}")
+        assert worker.rest.request("POST", f"/connectors/{name}/replay")[2] == {"sent": 1, "failed": 2}
+        worker.rest.request("DELETE", f"/connectors/{name}")
 
 
 def test_a_router_can_repair_the_topic_of_a_dead_letter(servers: str, worker: ConnectWorker, tmp_path: Path) -> None:
@@ -191,9 +193,9 @@ def test_a_router_can_repair_the_topic_of_a_dead_letter(servers: str, worker: Co
     settings = {f"transforms_route_{name}": text for name, text in router.items()}
     settings |= {"transforms": "route", "errors_deadletterqueue_topic_name": "misnamed"}
     make_source(worker, tmp_path / "in", "routed", **settings)
-    assert worker.rest.ask("POST", "/connectors/routed/replay")[2] == {"sent": 1, "failed": 0}
+    assert worker.rest.request("POST", "/connectors/routed/replay")[2] == {"sent": 1, "failed": 0}
     assert len(records_in(servers, "repaired-lines")) == 1
-    worker.rest.ask("DELETE", "/connectors/routed")
+    worker.rest.request("DELETE", "/connectors/routed")
 
 
 def test_a_slow_receiver_gets_no_record_twice(servers: str, worker: ConnectWorker) -> None:
@@ -215,14 +217,14 @@ def test_a_slow_receiver_gets_no_record_twice(servers: str, worker: ConnectWorke
             put(worker, "slow", connector_class="HttpSink", topics="slow", url=f"http://127.0.0.1:{server.server_port}")
             wait_until(lambda: admin.offsets.committed("connect-slow", None))
             assert len(received) < 2000
-            worker.rest.ask("PUT", "/connectors/slow/stop")
+            worker.rest.request("PUT", "/connectors/slow/stop")
             worker.rest.until("/connectors/slow/status", lambda found: found["connector"]["state"] == "STOPPED")
             count = len(received)
-            worker.rest.ask("PUT", "/connectors/slow/resume")
+            worker.rest.request("PUT", "/connectors/slow/resume")
             wait_until(lambda: len(received) > count + 1)
             assert (found := received.copy()) == list(range(len(found)))
         finally:
-            worker.rest.ask("DELETE", "/connectors/slow")
+            worker.rest.request("DELETE", "/connectors/slow")
             server.shutdown()
 
 
@@ -237,7 +239,7 @@ def test_log_lines_fit_a_topic_with_a_low_limit(servers: str, worker: ConnectWor
     assert [dict(r.headers)["ottla.part"] for r in parts] == [b"%d" % number for number in range(len(parts))]
     assert [len(r.headers) for r in (before, *parts, after)] == [0, *[2] * (len(parts) - 1), 1, 0]
     assert len({r.key for r in parts} - {None}) == 1
-    worker.rest.ask("DELETE", "/connectors/logs")
+    worker.rest.request("DELETE", "/connectors/logs")
 
 
 def test_a_reset_topic_returns_and_a_deletion_leaves_no_status(
@@ -253,25 +255,25 @@ def test_a_reset_topic_returns_and_a_deletion_leaves_no_status(
     (file := tmp_path / "in").write_text("1\n")
     make_source(worker, file, "used")
     until_topics(["used"])
-    worker.rest.ask("PUT", "/connectors/used/topics/reset")
+    worker.rest.request("PUT", "/connectors/used/topics/reset")
     until_topics([])
     with file.open("a") as more:
         more.write("2\n")
     until_topics(["used"])
     assert len(keys()) == 3
-    worker.rest.ask("DELETE", "/connectors/used")
+    worker.rest.request("DELETE", "/connectors/used")
     wait_until(lambda: not keys(), keys, pause_s=0.5)
 
 
 def test_a_missing_name_or_version_is_a_bad_request(worker: ConnectWorker) -> None:
     config = {"connector.class": "FileStreamSource", "topic": "t"}
-    assert worker.rest.ask("POST", "/connectors", {"config": config})[0] == 400
-    assert worker.rest.ask("PUT", "/connectors/v/config", config | {"connector.plugin.version": "99"})[0] == 400
-    assert worker.rest.ask("GET", "/connector-plugins/FileStreamSource/config?version=99")[0] == 400
+    assert worker.rest.request("POST", "/connectors", {"config": config})[0] == 400
+    assert worker.rest.request("PUT", "/connectors/v/config", config | {"connector.plugin.version": "99"})[0] == 400
+    assert worker.rest.request("GET", "/connector-plugins/FileStreamSource/config?version=99")[0] == 400
 
 
 def test_an_unsupported_capture_scope_is_a_bad_request(worker: ConnectWorker) -> None:
     config = {"connector.class": "MongoDb", "mongodb.connection.string": "mongodb://127.0.0.1:1", "topic.prefix": "db"}
     config |= {"capture.scope": "collection", "capture.target": "shop.orders"}
-    status, _, response = worker.rest.ask("POST", "/connectors", {"name": "scope", "config": config})
+    status, _, response = worker.rest.request("POST", "/connectors", {"name": "scope", "config": config})
     assert (status, "capture.scope" in response["message"]) == (400, True)

@@ -45,7 +45,7 @@ def test_a_sink_with_a_secret_and_a_shared_dead_letter_topic(servers: str, tmp_p
     }
     with Producer(servers) as producer, Admin(servers) as admin, distributed(servers, tmp_path) as worker:
         producer.send_and_wait("t", b"live")
-        assert worker.rest.ask("POST", "/connectors", {"name": "mine", "config": config})[0] == 201
+        assert worker.rest.request("POST", "/connectors", {"name": "mine", "config": config})[0] == 201
         wait_until(lambda: lines_of(tmp_path / "mine" / "out") == ["live"])
         group = admin.groups.describe("connect-mine")
         assert [member.client_id for member in group.members] == ["connector-consumer-mine-0"]

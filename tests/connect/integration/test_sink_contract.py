@@ -94,7 +94,7 @@ def test_a_worker_shows_why_a_task_is_stalled_and_restarts_it_without_repeats(
             return (503, b"come back later") if self.is_busy else super().respond(path, body)
 
     def status() -> Any:
-        return next(iter(worker.rest.ask("GET", f"/connectors/{topic}/status")[2].get("tasks", ())), {})
+        return next(iter(worker.rest.request("GET", f"/connectors/{topic}/status")[2].get("tasks", ())), {})
 
     with Producer(broker.bootstrap_servers) as producer:
         producer.send_many([b"1", b"2", b'"invalid"', b"4", b"5"], topic=(topic := broker.create_topic())).wait()

@@ -103,7 +103,9 @@ def test_a_file_sink_stops(tmp_path: Path) -> None:
             wait_until(lambda: len(list(tmp_path.glob("out/orders+*"))) == 3, timeout_s=90)
 
     with forked(tmp_path, id, copy) as broker, alone(broker.bootstrap_servers, tmp_path, file) as worker:
-        wait_until(lambda: REASON in json.dumps(worker.rest.ask("GET", "/connectors/files/status")[2]), timeout_s=90)
+        wait_until(
+            lambda: REASON in json.dumps(worker.rest.request("GET", "/connectors/files/status")[2]), timeout_s=90
+        )
     assert len(list(tmp_path.glob("out/orders+*"))) == 3
 
 

@@ -100,8 +100,8 @@ def test_invalid_urls_get_readable_errors(console: httpx.Client) -> None:
         ("/connectors/any", 404, "not given the address"),
         ("/nowhere", 404, "no such page"),
     ]:
-        answer = get(console, path)
-        assert (answer.status_code, words in answer.text) == (status, True), path
+        response = get(console, path)
+        assert (response.status_code, words in response.text) == (status, True), path
 
 
 def test_other_origins_and_host_names_are_rejected(console: httpx.Client) -> None:
@@ -126,8 +126,8 @@ def test_read_only_mode_offers_and_accepts_no_changes(console: httpx.Client) -> 
     for path in ("/topics", "/topics/orders/settings", "/topics/orders/messages/0/0", "/groups/billing"):
         assert "hx-post" not in get(console, path).raise_for_status().text
     for path in ("/topics/orders/delete", "/topics/orders/messages", "/groups/billing/offsets", "/connectors/a/stop"):
-        refused = console.post(path, headers=FORM)
-        assert (refused.status_code, "read-only" in refused.text) == (403, True)
+        rejected = console.post(path, headers=FORM)
+        assert (rejected.status_code, "read-only" in rejected.text) == (403, True)
 
 
 def test_why_names_members_that_left_or_fell_silent(servers: str) -> None:
@@ -277,8 +277,8 @@ def test_dev_starts_four_parts_and_cleans_up_at_ctrl_c(tmp_path: Path) -> None:
             for url in (f"{addresses['connect worker']}/connectors", f"{addresses['schema registry']}/subjects/s"):
                 own = url[: url.index("/", len("http://"))]
                 for site in ("http://rebound.example", "null", "http://localhost", own):
-                    answer = httpx.post(url, json={}, headers={"origin": site}, timeout=60)
-                    assert (answer.status_code == 403) is (site != own)
+                    response = httpx.post(url, json={}, headers={"origin": site}, timeout=60)
+                    assert (response.status_code == 403) is (site != own)
             parts = psutil.Process(dev.pid).children()
             assert [os.getpgid(part.pid) for part in parts] == [dev.pid] * 4
             os.killpg(dev.pid, signal.SIGINT)

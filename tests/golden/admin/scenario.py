@@ -1,6 +1,6 @@
 """The requests sent to both brokers, in order, starting with an empty cluster of one broker with id 1.
 
-`ask_kafka.py` records the responses of Apache Kafka. `tests/broker/controller/test_as_kafka.py` sends the same requests
+`record.py` records the responses of Apache Kafka. `tests/broker/controller/test_as_kafka.py` sends the same requests
 to our controller.
 """
 

@@ -61,6 +61,6 @@ def _fill(cls: type, values: Mapping[str, Any]) -> Any:
     return cls(**found)
 
 
-def refusals(answer: Any) -> list[str]:
+def rejections(response: Any) -> list[str]:
     """Return the authorization errors anywhere in a response."""
-    return sorted(set(re.findall(r"\w+_AUTHORIZATION_FAILED", repr(answer))))
+    return sorted(set(re.findall(r"\w+_AUTHORIZATION_FAILED", repr(response))))

@@ -19,14 +19,14 @@ from ottla._protocol.messages.sasl_authenticate import SaslAuthenticateRequest
 from ottla._protocol.messages.sasl_handshake import SaslHandshakeRequest
 from ottla._protocol.versions import ApiKey
 from ottla.errors import ErrorCode
-from tests.golden.authorization.filled import VERSIONS, filled, refusals
+from tests.golden.authorization.filled import VERSIONS, filled, rejections
 from tests.golden.authorization.requests import commit_of, requests
 from tests.golden.recorded import write_cases
 from tests.golden.wire import CLOSED, plain
 from tests.kit.wire import ClosedByBroker, Connection
 
-ANSWERS: Final = Path(__file__).parent / "kafka-4.3.1.json"
-REFUSALS: Final = ANSWERS.with_name("refusals-4.3.1.json")
+RECORDING: Final = Path(__file__).parent / "kafka-4.3.1.json"
+REJECTIONS: Final = RECORDING.with_name("rejections-4.3.1.json")
 
 TOPIC, GROUP, CLUSTER = ResourceType.TOPIC, ResourceType.GROUP, ResourceType.CLUSTER
 TRANSACTION = ResourceType.TRANSACTIONAL_ID
@@ -68,8 +68,8 @@ def log_in(address: tuple[str, int], name: str) -> Connection:
     connection = Connection(address)
     connection.call(ApiKey.SASL_HANDSHAKE, 1, SaslHandshakeRequest(mechanism="PLAIN"))
     token = f"\0{name}\0{name}-secret".encode()
-    answer = connection.call(ApiKey.SASL_AUTHENTICATE, 2, SaslAuthenticateRequest(auth_bytes=token))
-    assert answer.error_code is ErrorCode.NONE, answer
+    response = connection.call(ApiKey.SASL_AUTHENTICATE, 2, SaslAuthenticateRequest(auth_bytes=token))
+    assert response.error_code is ErrorCode.NONE, response
     return connection
 
 
@@ -101,36 +101,36 @@ class World:
             )
             for permission, operation, kind in acls
         )
-        answer = self.admin.call(ApiKey.CREATE_ACLS, 3, create_acls.CreateAclsRequest(creations=creations))
-        assert all(result.error_code is ErrorCode.NONE for result in answer.results), answer
+        response = self.admin.call(ApiKey.CREATE_ACLS, 3, create_acls.CreateAclsRequest(creations=creations))
+        assert all(result.error_code is ErrorCode.NONE for result in response.results), response
 
     def close(self) -> None:
         self.admin.close()
 
     def _make_topic(self, name: str) -> None:
         topic = create_topics.CreatableTopic(name=name, num_partitions=1, replication_factor=1)
-        answer = self.admin.call(ApiKey.CREATE_TOPICS, 7, create_topics.CreateTopicsRequest(topics=(topic,)))
-        assert answer.topics[0].error_code is ErrorCode.NONE, answer
-        self.topic_ids[name] = answer.topics[0].topic_id
+        response = self.admin.call(ApiKey.CREATE_TOPICS, 7, create_topics.CreateTopicsRequest(topics=(topic,)))
+        assert response.topics[0].error_code is ErrorCode.NONE, response
+        self.topic_ids[name] = response.topics[0].topic_id
 
     def _wait_for_coordinators(self) -> None:
         for key_type in (0, 1):
             request = find_coordinator.FindCoordinatorRequest(key_type=key_type, coordinator_keys=("admin-g",))
             for _ in range(300):
-                answer = self.admin.call(ApiKey.FIND_COORDINATOR, 6, request)
-                if answer.coordinators[0].error_code is ErrorCode.NONE:
+                response = self.admin.call(ApiKey.FIND_COORDINATOR, 6, request)
+                if response.coordinators[0].error_code is ErrorCode.NONE:
                     break
                 time.sleep(0.05)
 
     def _commit(self, group: str, topic: str) -> None:
         for _ in range(300):
-            answer = self.admin.call(ApiKey.OFFSET_COMMIT, 9, commit_of(group, topic))
-            if answer.topics[0].partitions[0].error_code is ErrorCode.NONE:
+            response = self.admin.call(ApiKey.OFFSET_COMMIT, 9, commit_of(group, topic))
+            if response.topics[0].partitions[0].error_code is ErrorCode.NONE:
                 return
             time.sleep(0.05)
-        raise AssertionError(answer)
+        raise AssertionError(response)
 
-    def answers(self, kind: str) -> dict[str, Any]:
+    def responses(self, kind: str) -> dict[str, Any]:
         """Return a principal's response to each request, as plain values."""
         found: dict[str, Any] = {}
         connection = log_in(self.address, kind)
@@ -142,7 +142,7 @@ class World:
                 connection.close()
                 connection = log_in(self.address, kind)
             except TimeoutError:
-                found[title] = "no answer"
+                found[title] = "no response"
                 connection.close()
                 connection = log_in(self.address, kind)
             except MalformedMessage as error:  # kio cannot decode the "no timestamp" value in some responses
@@ -150,24 +150,24 @@ class World:
         connection.close()
         return found
 
-    def refusals(self, kind: str) -> dict[str, list[str]]:
+    def rejections(self, kind: str) -> dict[str, list[str]]:
         """Return a principal's authorization errors from the APIs of `filled`, for its own topic and another."""
         found = {}
         with log_in(self.address, kind) as connection:
             for whose, topic in (("own", f"{kind}-t"), ("other", "other")):
                 for api, version in VERSIONS.items():
                     request = filled(api, group=f"{kind}-{whose}", topic=topic, topic_id=self.topic_ids[topic])
-                    found[f"{api.name} {whose}"] = refusals(connection.call(api, version, request))
+                    found[f"{api.name} {whose}"] = rejections(connection.call(api, version, request))
         return found
 
 
-def main(bootstrap: str, part: str = "answers") -> None:
+def main(bootstrap: str, part: str = "responses") -> None:
     host, _, port = bootstrap.rpartition(":")
     world = World((host, int(port)))
     time.sleep(1)
-    answers = {kind: getattr(world, part)(kind) for kind in KINDS}
-    write_cases({"answers": ANSWERS, "refusals": REFUSALS}[part], answers, depth=2)
-    print(f"{sum(map(len, answers.values()))} answers")
+    responses = {kind: getattr(world, part)(kind) for kind in KINDS}
+    write_cases({"responses": RECORDING, "rejections": REJECTIONS}[part], responses, depth=2)
+    print(f"{sum(map(len, responses.values()))} responses")
 
 
 if __name__ == "__main__":

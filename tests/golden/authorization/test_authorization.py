@@ -10,11 +10,11 @@ from typing import Any, Final
 import pytest
 
 from ottla.testing.broker import EmbeddedBroker
-from tests.golden.authorization.scenario import ANSWERS, KINDS, REFUSALS, SETTINGS, World
+from tests.golden.authorization.scenario import KINDS, RECORDING, REJECTIONS, SETTINGS, World
 from tests.golden.lab import differences
 
 DEVIATIONS: Final = {
-    "users": "Kafka fails over its own refusal, and gives no answer",
+    "users": "Kafka fails over its own rejection, and gives no response",
 }
 """Intentional differences by request, with the reason."""
 
@@ -22,14 +22,14 @@ CHANGING: Final = ("token_id", "expiry_timestamp_ms", "issue_timestamp_ms", "max
 """Fields whose values differ in each run."""
 
 
-def comparable(answer: Any) -> Any:
+def comparable(response: Any) -> Any:
     """Drop what does not depend on the principal. Topic defaults have separate tests."""
-    if isinstance(answer, list):
-        return [comparable(item) for item in answer]
-    if not isinstance(answer, dict):
-        return answer
-    hidden = {key: "<some>" for key in (*CHANGING, "configs") if answer.get(key)}
-    return {key: comparable(value) for key, value in answer.items()} | hidden
+    if isinstance(response, list):
+        return [comparable(item) for item in response]
+    if not isinstance(response, dict):
+        return response
+    hidden = {key: "<some>" for key in (*CHANGING, "configs") if response.get(key)}
+    return {key: comparable(value) for key, value in response.items()} | hidden
 
 
 def _world(tmp_path_factory: pytest.TempPathFactory) -> Iterator[World]:
@@ -52,8 +52,8 @@ other_world = pytest.fixture(_world, scope="module", name="other_world")
 
 
 def test_the_remaining_apis_reject_as_kafka_does(other_world: World) -> None:
-    found = {kind: other_world.refusals(kind) for kind in KINDS}
-    expected = json.loads(REFUSALS.read_text())
+    found = {kind: other_world.rejections(kind) for kind in KINDS}
+    expected = json.loads(REJECTIONS.read_text())
     # These groups do not exist, and Kafka then reports no topics. Ottla checks the topics first.
     for kind, whose in (("banned", "own"), ("banned", "other"), ("owner", "other")):
         expected[kind][f"DELETE_SHARE_GROUP_OFFSETS {whose}"] = ["TOPIC_AUTHORIZATION_FAILED"]
@@ -63,8 +63,8 @@ def test_the_remaining_apis_reject_as_kafka_does(other_world: World) -> None:
 
 @pytest.mark.parametrize("kind", KINDS)
 def test_responses_to_a_principal_match_kafka(world: World, kind: str) -> None:
-    expected = json.loads(ANSWERS.read_text())[kind]
-    found = json.loads(json.dumps(world.answers(kind)))
+    expected = json.loads(RECORDING.read_text())[kind]
+    found = json.loads(json.dumps(world.responses(kind)))
     different = [
         line
         for title in expected

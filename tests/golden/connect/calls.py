@@ -26,9 +26,9 @@ class Rest:
 
     def __init__(self, address: str, directory: Path) -> None:
         self.address, self.directory = address, directory
-        self.answers: list[dict[str, Any]] = []
+        self.responses: list[dict[str, Any]] = []
 
-    def ask(self, method: str, path: str, body: Any = None, *, content_type: str = "application/json") -> Any:
+    def request(self, method: str, path: str, body: Any = None, *, content_type: str = "application/json") -> Any:
         """Return status, Location and content."""
         data = None if body is None else body.encode() if isinstance(body, str) else json.dumps(body).encode()
         headers = {"Content-Type": content_type} if data is not None and content_type else {}
@@ -36,11 +36,11 @@ class Rest:
         if data is not None and not content_type:
             request.add_unredirected_header("Content-Type", "")
         try:
-            with urllib.request.urlopen(request, timeout=90) as answer:
-                status, location, text = answer.status, answer.headers.get("Location"), answer.read()
-        except urllib.error.HTTPError as refused:
-            with refused:
-                status, location, text = refused.code, None, refused.read()
+            with urllib.request.urlopen(request, timeout=90) as response:
+                status, location, text = response.status, response.headers.get("Location"), response.read()
+        except urllib.error.HTTPError as rejected:
+            with rejected:
+                status, location, text = rejected.code, None, rejected.read()
         try:
             content = json.loads(text) if text else None
         except ValueError:
@@ -49,11 +49,11 @@ class Rest:
 
     def call(self, method: str, path: str, body: Any = None, **options: Any) -> Any:
         """Send a request, and record the response for comparison."""
-        status, location, content = self.ask(method, path, body, **options)
+        status, location, content = self.request(method, path, body, **options)
         kept: dict[str, Any] = {"call": f"{method} {path}", "body": self._plain(body), "status": status}
         if location is not None:
             kept["location"] = location.removeprefix(self.address)
-        self.answers.append(kept | {"answer": self._plain(content)})
+        self.responses.append(kept | {"response": self._plain(content)})
         return content
 
     def _plain(self, value: Any) -> Any:
@@ -73,7 +73,7 @@ class Rest:
     def until(self, path: str, is_so: Callable[[Any], bool]) -> None:
         """Wait for a state."""
         deadline = time.monotonic() + PATIENCE_S
-        while not is_so(content := self.ask("GET", path)[2]):
+        while not is_so(content := self.request("GET", path)[2]):
             assert time.monotonic() < deadline, f"{path}: {content}"
             time.sleep(0.1)
 
@@ -234,7 +234,7 @@ def plugins(rest: Rest, run: str) -> None:
     """List plugins and their configs, and validate configurations."""
     rest.call("GET", "/connector-plugins")
     rest.call("GET", "/connector-plugins?connectorsOnly=false")
-    for plugin in rest.ask("GET", "/connector-plugins?connectorsOnly=false")[2]:
+    for plugin in rest.request("GET", "/connector-plugins?connectorsOnly=false")[2]:
         if plugin["class"].startswith("org.apache.kafka.connect.") and "Mirror" not in plugin["class"]:
             rest.call("GET", f"/connector-plugins/{plugin['class']}/config")
     rest.call("GET", "/connector-plugins/nope/config")
@@ -296,5 +296,5 @@ def record(address: str, directory: Path) -> dict[str, list[dict[str, Any]]]:
         try:
             run(rest, "golden")
         finally:
-            found[chapter] = rest.answers
+            found[chapter] = rest.responses
     return found

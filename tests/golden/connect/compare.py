@@ -8,16 +8,16 @@ from pathlib import Path
 from typing import Any
 
 KAFKA_VERSION = "4.3.1"
-ANSWERS = Path(__file__).with_name("answers.json")
+RECORDING = Path(__file__).with_name("responses.json")
 
 
 def recorded(chapter: str) -> list[dict[str, Any]]:
-    found: list[dict[str, Any]] = json.loads(ANSWERS.read_text())[chapter]
+    found: list[dict[str, Any]] = json.loads(RECORDING.read_text())[chapter]
     return found
 
 
-def _without_versions(answer: Any, own: str) -> Any:
-    return json.loads(json.dumps(answer, sort_keys=True).replace(f'"{own}"', '"VERSION"'))
+def _without_versions(response: Any, own: str) -> Any:
+    return json.loads(json.dumps(response, sort_keys=True).replace(f'"{own}"', '"VERSION"'))
 
 
 def _shared(theirs: Any, ours: Any) -> Any:
@@ -46,7 +46,7 @@ def differences(chapter: str, ours: list[dict[str, Any]]) -> list[tuple[Any, Any
             continue
         left.remove(same[0])
         expected = _without_versions(theirs, KAFKA_VERSION)
-        answer = _shared(expected, _without_versions(same[0], version("ottla")))
-        if answer != expected:
-            found.append((expected, answer))
+        response = _shared(expected, _without_versions(same[0], version("ottla")))
+        if response != expected:
+            found.append((expected, response))
     return found

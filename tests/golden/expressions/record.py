@@ -20,11 +20,11 @@ def main(jar: str) -> None:
     table = json.loads(TABLE.read_text())
     texts, expressions = table["texts"], [*table["matches"]]
     lines = [str(len(texts)), *(b64encode(text.encode()).decode() for text in (*texts, *expressions))]
-    command = ["java", "-cp", jar, str(HERE / "Ask.java")]
+    command = ["java", "-cp", jar, str(HERE / "Match.java")]
     said = subprocess.run(command, input="\n".join(lines) + "\n", capture_output=True, text=True, check=True).stdout
-    for expression, answer in zip(expressions, said.splitlines(), strict=True):
-        found = [text for text, mark in zip(texts, answer, strict=False) if mark == "1"]
-        table["matches"][expression] = None if answer == "refused" else found
+    for expression, result in zip(expressions, said.splitlines(), strict=True):
+        found = [text for text, mark in zip(texts, result, strict=False) if mark == "1"]
+        table["matches"][expression] = None if result == "refused" else found
     rows = ",\n".join(f"  {json.dumps(key)}: {json.dumps(value)}" for key, value in table["matches"].items())
     TABLE.write_text(f'{{\n "texts": {json.dumps(texts)},\n "matches": {{\n{rows}\n }}\n}}\n')
 

@@ -63,30 +63,30 @@ def plain(value: Any, names: Mapping[str, Any]) -> Any:
     return value
 
 
-def settle_order(api: ApiKey, answer: Any, names: Mapping[str, Any]) -> Any:
+def settle_order(api: ApiKey, response: Any, names: Mapping[str, Any]) -> Any:
     """Sort unordered lists, and omit the broker's other groups."""
-    if not isinstance(answer, dict):
-        return answer
+    if not isinstance(response, dict):
+        return response
     if api is ApiKey.LIST_GROUPS:
-        answer["groups"] = sorted((g for g in answer["groups"] if g["group_id"].startswith("$g")), key=str)
+        response["groups"] = sorted((g for g in response["groups"] if g["group_id"].startswith("$g")), key=str)
     if api is ApiKey.OFFSET_FETCH:
-        for group in [answer, *answer["groups"]]:
+        for group in [response, *response["groups"]]:
             group["topics"] = sorted(group["topics"], key=str)
             for topic in group["topics"]:
                 topic["partitions"] = sorted(topic["partitions"], key=str)
     if api is ApiKey.DESCRIBE_GROUPS:
-        for group in answer["groups"]:
+        for group in response["groups"]:
             group["members"] = sorted(group["members"], key=str)
-        answer["groups"] = sorted(answer["groups"], key=str)
+        response["groups"] = sorted(response["groups"], key=str)
     if api is ApiKey.DELETE_GROUPS:
-        answer["results"] = sorted(answer["results"], key=str)
+        response["results"] = sorted(response["results"], key=str)
     if api is ApiKey.JOIN_GROUP:
-        answer["members"] = sorted(answer["members"], key=str)
+        response["members"] = sorted(response["members"], key=str)
     if api is ApiKey.FIND_COORDINATOR:
-        for found in [answer, *answer["coordinators"]]:
+        for found in [response, *response["coordinators"]]:
             for key in ("port", "node_id", "host"):
                 found[key] = "given" if found[key] not in (-1, "") else found[key]
-    return answer
+    return response
 
 
 class Player:
@@ -98,7 +98,7 @@ class Player:
     def topic_id(self) -> uuid.UUID:
         with Wire(self._port) as wire:
             request = MetadataRequest(topics=(MetadataRequestTopic(name=TOPIC),))
-            (topic,) = wire.ask(ApiKey.METADATA, 12, request).topics
+            (topic,) = wire.request(ApiKey.METADATA, 12, request).topics
             assert topic.error_code is ErrorCode.NONE, topic
             assert topic.topic_id is not None
             return topic.topic_id  # type: ignore[no-any-return]
@@ -108,7 +108,7 @@ class Player:
         names: dict[str, Any] = {"g": group_id, "topic": TOPIC, "topic-id": self.topic_id()}
         wires: dict[str, Wire] = {}
         sent: dict[str, Send] = {}
-        answers = []
+        responses = []
         try:
             for step in steps:
                 match step:
@@ -121,25 +121,28 @@ class Player:
                         sent[connection] = step
                         wire.send(api, version, substitute(message, names), client_id=client_id)
                     case Receive(connection, keep):
-                        asked = sent[connection]
+                        requested = sent[connection]
                         try:
-                            response = wires[connection].receive(asked.api, asked.version)
+                            response = wires[connection].receive(requested.api, requested.version)
                             for _ in range(DESCRIBE_RETRIES_MAX):
-                                if asked.api is not ApiKey.DESCRIBE_GROUPS or response.groups[0].group_state != "Dead":
+                                if (
+                                    requested.api is not ApiKey.DESCRIBE_GROUPS
+                                    or response.groups[0].group_state != "Dead"
+                                ):
                                     break
                                 # A rejected first join creates the group, and gets its response before the record is
                                 # written.
                                 time.sleep(0.02)
-                                message = substitute(asked.message, names)
-                                response = wires[connection].ask(asked.api, asked.version, message)
+                                message = substitute(requested.message, names)
+                                response = wires[connection].request(requested.api, requested.version, message)
                         except ClosedByBroker:
                             wires.pop(connection).close()
-                            answers.append("closed")
+                            responses.append("closed")
                             continue
                         for name, field in keep.items():
                             names[name] = getattr(response, field)
-                        answers.append(settle_order(asked.api, plain(response, names), names))
+                        responses.append(settle_order(requested.api, plain(response, names), names))
         finally:
             for wire in wires.values():
                 wire.close()
-        return answers
+        return responses

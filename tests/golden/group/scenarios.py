@@ -1,6 +1,6 @@
 """Exchanges with a group coordinator. Ottla must give the responses recorded from Apache Kafka.
 
-The recording is kafka-4.3.1.json in this directory; `python -m tests.golden.group.ask` records again.
+The recording is kafka-4.3.1.json in this directory; `python -m tests.golden.group.record` records again.
 """
 
 from __future__ import annotations
@@ -11,11 +11,10 @@ from typing import Any
 from ottla._protocol.messages.offset_fetch import OffsetFetchRequest, OffsetFetchRequestGroup
 from ottla._protocol.versions import ApiKey
 from tests.golden.group.steps import (
-    NOBODY,
+    NO_MEMBER,
     SETTLE,
     Receive,
     Step,
-    ask,
     begin_join,
     begin_sync,
     commit,
@@ -29,6 +28,7 @@ from tests.golden.group.steps import (
     join,
     leave,
     list_groups,
+    send_step,
     subscription,
     sync,
 )
@@ -62,8 +62,8 @@ SCENARIOS: dict[str, list[Step]] = {
         *join(group_id="", version=6),
         *join(session_timeout_ms=5_999),
         *join(session_timeout_ms=1_800_001),
-        *join(NOBODY),
-        *join(NOBODY, version=2),
+        *join(NO_MEMBER),
+        *join(NO_MEMBER, version=2),
         *join(protocol_type=""),
         *join(using={}),
         *join(using={}, protocol_type=""),
@@ -103,7 +103,7 @@ SCENARIOS: dict[str, list[Step]] = {
         *join(using={}),
         *join("$m", using={"other": b""}),
         *join("$m", protocol_type="connect"),
-        *join(NOBODY),
+        *join(NO_MEMBER),
         *join("$m", instance="i1"),
     ],
     "join: unreadable subscription": [
@@ -124,10 +124,10 @@ SCENARIOS: dict[str, list[Step]] = {
         *sync("$m", 3, {}),
     ],
     "sync: bad requests": [
-        *sync(NOBODY, 1, group_id=""),
-        *sync(NOBODY, 1),
+        *sync(NO_MEMBER, 1, group_id=""),
+        *sync(NO_MEMBER, 1),
         *one_member(),
-        *sync(NOBODY, 1),
+        *sync(NO_MEMBER, 1),
         *sync("$m", 0),
         *sync("$m", 2),
         *sync("$m", 1, instance="i1"),
@@ -135,7 +135,7 @@ SCENARIOS: dict[str, list[Step]] = {
         *sync("$m", 1, protocol_name="other"),
         *sync("$m", 1, protocol_type=None),
         *sync("$m", 1, protocol_name=None),
-        *sync("$m", 1, {NOBODY: b"x"}, version=4, protocol_type=None, protocol_name=None),
+        *sync("$m", 1, {NO_MEMBER: b"x"}, version=4, protocol_type=None, protocol_name=None),
         *sync("$m", 1),
         *sync("$m", 1, version=0),
         *sync("$m", 1, version=3),
@@ -149,8 +149,8 @@ SCENARIOS: dict[str, list[Step]] = {
         *describe(version=5),
     ],
     "heartbeat": [
-        *heartbeat(NOBODY, 1, group_id=""),
-        *heartbeat(NOBODY, 1),
+        *heartbeat(NO_MEMBER, 1, group_id=""),
+        *heartbeat(NO_MEMBER, 1),
         *get_id("m"),
         *heartbeat("$m", 0),
         *heartbeat("$m", -1),
@@ -162,7 +162,7 @@ SCENARIOS: dict[str, list[Step]] = {
         *heartbeat("$m", 0),
         *heartbeat("$m", 2),
         *heartbeat("$m", -1),
-        *heartbeat(NOBODY, 1),
+        *heartbeat(NO_MEMBER, 1),
         *heartbeat("", 1),
         *heartbeat("$m", 1, instance="i1"),
         *leave("$m"),
@@ -213,9 +213,9 @@ SCENARIOS: dict[str, list[Step]] = {
         *join("$m"),
     ],
     "leave": [
-        *leave(NOBODY, group_id=""),
-        *leave(NOBODY),
-        *leave(NOBODY, version=0),
+        *leave(NO_MEMBER, group_id=""),
+        *leave(NO_MEMBER),
+        *leave(NO_MEMBER, version=0),
         *leave(),
         *get_id("m"),
         *leave("$m"),
@@ -234,7 +234,7 @@ SCENARIOS: dict[str, list[Step]] = {
     ],
     "leave: a batch": [
         *STABLE,
-        *leave("$m", NOBODY, ("", "i1"), ("", None), ("$m", None)),
+        *leave("$m", NO_MEMBER, ("", "i1"), ("", None), ("$m", None)),
         *leave(),
         *describe(version=5),
     ],
@@ -302,8 +302,8 @@ SCENARIOS: dict[str, list[Step]] = {
     "commit: group and generation": [
         *commit((0, 5), group_id="$g-none", generation_id=3, version=8),
         *commit((0, 5), group_id="$g-none", generation_id=3, version=9),
-        *commit((0, 5), group_id="$g-none", generation_id=3, member_id=NOBODY),
-        *commit((0, 5), group_id="$g-none", generation_id=-1, member_id=NOBODY),
+        *commit((0, 5), group_id="$g-none", generation_id=3, member_id=NO_MEMBER),
+        *commit((0, 5), group_id="$g-none", generation_id=-1, member_id=NO_MEMBER),
         *fetch(0, group_id="$g-none"),
         *commit((0, 5), group_id=""),
         *fetch(0, group_id=""),
@@ -316,7 +316,7 @@ SCENARIOS: dict[str, list[Step]] = {
         *commit((0, 5), generation_id=1),
         *commit((0, 5), member_id="$m", generation_id=0),
         *commit((0, 5), member_id="$m", generation_id=2),
-        *commit((0, 5), member_id=NOBODY, generation_id=1),
+        *commit((0, 5), member_id=NO_MEMBER, generation_id=1),
         *commit((0, 5), member_id="$m", generation_id=1, instance="i1"),
         *commit((0, 5), instance="i1"),
         *commit((0, 5), member_id="$m", generation_id=1),
@@ -360,8 +360,8 @@ SCENARIOS: dict[str, list[Step]] = {
         *fetch(0, stable=True),
         *fetch(0, stable=True, version=7),
         *fetch(every=True, stable=True),
-        *ask(ApiKey.OFFSET_FETCH, 9, OffsetFetchRequest(groups=()), on="fetch"),
-        *ask(
+        *send_step(ApiKey.OFFSET_FETCH, 9, OffsetFetchRequest(groups=()), on="fetch"),
+        *send_step(
             ApiKey.OFFSET_FETCH,
             8,
             OffsetFetchRequest(

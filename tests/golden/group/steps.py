@@ -64,10 +64,10 @@ class Wait:
 Step: TypeAlias = Send | Receive | Wait
 SETTLE = Wait(150)
 """Time for a request to be parked before the next one is sent on another connection."""
-NOBODY = "client-00000000-0000-0000-0000-000000000000"
+NO_MEMBER = "client-00000000-0000-0000-0000-000000000000"
 
 
-def ask(
+def send_step(
     api: ApiKey, version: int, message: Any, *, on: str = "a", client_id: str | None = "client", **keep: str
 ) -> list[Step]:
     return [Send(on, api, version, message, client_id), Receive(on, keep)]
@@ -157,7 +157,7 @@ def heartbeat(
     message = HeartbeatRequest(
         group_id=group_id, generation_id=generation_id, member_id=member_id, group_instance_id=instance
     )
-    return ask(ApiKey.HEARTBEAT, version, message, on="heart")
+    return send_step(ApiKey.HEARTBEAT, version, message, on="heart")
 
 
 def leave(
@@ -170,7 +170,7 @@ def leave(
     message = LeaveGroupRequest(group_id=group_id, members=identities)
     if version < 3:
         message = LeaveGroupRequest(group_id=group_id, member_id=identities[0].member_id)
-    return ask(ApiKey.LEAVE_GROUP, version, message, on=on)
+    return send_step(ApiKey.LEAVE_GROUP, version, message, on=on)
 
 
 def commit(
@@ -210,7 +210,7 @@ def commit(
         if offsets
         else (),
     )
-    return ask(ApiKey.OFFSET_COMMIT, version, message, on="commit")
+    return send_step(ApiKey.OFFSET_COMMIT, version, message, on="commit")
 
 
 def fetch(
@@ -233,7 +233,7 @@ def fetch(
             groups=(OffsetFetchRequestGroup(group_id=group_id, topics=None if every else (new,)),),
             require_stable=stable,
         )
-    return ask(ApiKey.OFFSET_FETCH, version, message, on="fetch")
+    return send_step(ApiKey.OFFSET_FETCH, version, message, on="fetch")
 
 
 def delete_offsets(*partitions: int, group_id: str = "$g", topic: str = "$topic") -> list[Step]:
@@ -245,21 +245,21 @@ def delete_offsets(*partitions: int, group_id: str = "$g", topic: str = "$topic"
             ),
         ),
     )
-    return ask(ApiKey.OFFSET_DELETE, 0, message, on="admin")
+    return send_step(ApiKey.OFFSET_DELETE, 0, message, on="admin")
 
 
 def describe(*group_ids: str, version: int = 6, operations: bool = False) -> list[Step]:
     message = DescribeGroupsRequest(groups=group_ids or ("$g",), include_authorized_operations=operations)
-    return ask(ApiKey.DESCRIBE_GROUPS, version, message, on="admin")
+    return send_step(ApiKey.DESCRIBE_GROUPS, version, message, on="admin")
 
 
 def list_groups(states: tuple[str, ...] = (), types: tuple[str, ...] = (), version: int = 5) -> list[Step]:
     message = ListGroupsRequest(states_filter=states, types_filter=types)
-    return ask(ApiKey.LIST_GROUPS, version, message, on="admin")
+    return send_step(ApiKey.LIST_GROUPS, version, message, on="admin")
 
 
 def delete_groups(*group_ids: str, version: int = 2) -> list[Step]:
-    return ask(ApiKey.DELETE_GROUPS, version, DeleteGroupsRequest(groups_names=group_ids or ("$g",)), on="admin")
+    return send_step(ApiKey.DELETE_GROUPS, version, DeleteGroupsRequest(groups_names=group_ids or ("$g",)), on="admin")
 
 
 def find(version: int, key_type: int, *keys: str) -> list[Step]:
@@ -267,4 +267,4 @@ def find(version: int, key_type: int, *keys: str) -> list[Step]:
         message = FindCoordinatorRequest(key=keys[0], key_type=key_type)
     else:
         message = FindCoordinatorRequest(coordinator_keys=keys, key_type=key_type)
-    return ask(ApiKey.FIND_COORDINATOR, version, message, on="admin")
+    return send_step(ApiKey.FIND_COORDINATOR, version, message, on="admin")

@@ -22,7 +22,7 @@ from ottla._protocol.messages.offset_fetch import (
     OffsetFetchRequestTopics,
 )
 from ottla._protocol.versions import ApiKey
-from tests.golden.lab import Answer, Lab, probe, versions
+from tests.golden.lab import Lab, Observation, probe, versions
 from tests.golden.probes.groups import Member, stable
 
 
@@ -36,7 +36,7 @@ def commit(
     topic_id: uuid.UUID | None = None,
     epoch: int = -1,
     **fields: Any,
-) -> Answer:
+) -> Observation:
     """Commit `offsets` for partitions 0, 1, ... of one topic."""
     partitions = tuple(
         OffsetCommitRequestPartition(
@@ -49,7 +49,7 @@ def commit(
     else:
         entry = OffsetCommitRequestTopic(name=topic, partitions=partitions)
     request = OffsetCommitRequest(group_id=group, topics=(entry,), **fields)
-    return lab.ask(ApiKey.OFFSET_COMMIT, request, version=version)
+    return lab.request(ApiKey.OFFSET_COMMIT, request, version=version)
 
 
 def fetch(
@@ -59,7 +59,7 @@ def fetch(
     *partitions: int,
     version: int = 9,
     member: tuple[str | None, int] = (None, -1),
-) -> Answer:
+) -> Observation:
     """Fetch offsets of one topic's partitions, or of all topics (`topic` None)."""
     if version >= 8:
         name = {"topic_id": lab.topic_id(topic)} if version >= 10 and topic else {"name": topic or ""}
@@ -69,11 +69,11 @@ def fetch(
     else:
         single = None if topic is None else (OffsetFetchRequestTopic(name=topic, partition_indexes=partitions),)
         request = OffsetFetchRequest(group_id=group, topics=single)
-    return lab.ask(ApiKey.OFFSET_FETCH, request, version=version)
+    return lab.request(ApiKey.OFFSET_FETCH, request, version=version)
 
 
 @probe(each=versions(ApiKey.OFFSET_COMMIT))
-def simple_commit(lab: Lab, version: int) -> Answer:
+def simple_commit(lab: Lab, version: int) -> Observation:
     """A commit by a consumer that is not a group member."""
     topic = lab.topic("committed", partitions=2)
     group = lab.name(f"simple-{version}")
@@ -100,18 +100,18 @@ def simple_commit(lab: Lab, version: int) -> Answer:
 
 
 @probe(each=[2, 9])
-def commit_of_an_unknown_topic(lab: Lab, version: int) -> Answer:
+def commit_of_an_unknown_topic(lab: Lab, version: int) -> Observation:
     return commit(lab, lab.name("unknown-topic"), lab.name("absent"), 1, version=version)
 
 
 @probe()
-def commit_of_an_unknown_topic_id(lab: Lab) -> Answer:
+def commit_of_an_unknown_topic_id(lab: Lab) -> Observation:
     topic = lab.topic("committed", partitions=2)
     group = lab.name("unknown-id")
     unknown = uuid.UUID(int=0x33 << 64)
     return [
         commit(lab, group, topic, 1, version=10, topic_id=unknown),
-        lab.ask(ApiKey.OFFSET_FETCH, _by_unknown_id(group, unknown), version=10),
+        lab.request(ApiKey.OFFSET_FETCH, _by_unknown_id(group, unknown), version=10),
     ]
 
 
@@ -121,48 +121,48 @@ def _by_unknown_id(group: str, topic_id: uuid.UUID) -> OffsetFetchRequest:
 
 
 @probe(each=[2, 9, 10])
-def commit_of_a_member(lab: Lab, version: int) -> Answer:
+def commit_of_a_member(lab: Lab, version: int) -> Observation:
     topic = lab.topic("committed", partitions=2)
     member = stable(lab, f"member-{version}")
     group = member.group
 
-    def ask(generation_id: int, member_id: str, **fields: Any) -> Answer:
+    def send(generation_id: int, member_id: str, **fields: Any) -> Observation:
         fields |= {"generation_id_or_member_epoch": generation_id, "member_id": member_id}
         return commit(lab, group, topic, 11, version=version, **fields)
 
-    told = {
-        "good": ask(member.generation_id, member.member_id),
-        "old generation": ask(member.generation_id - 1, member.member_id),
-        "future generation": ask(member.generation_id + 1, member.member_id),
-        "stranger": ask(member.generation_id, "nobody"),
-        "no member": ask(-1, ""),
-        "member without generation": ask(-1, member.member_id),
+    results = {
+        "good": send(member.generation_id, member.member_id),
+        "old generation": send(member.generation_id - 1, member.member_id),
+        "future generation": send(member.generation_id + 1, member.member_id),
+        "stranger": send(member.generation_id, "nobody"),
+        "no member": send(-1, ""),
+        "member without generation": send(-1, member.member_id),
     }
     if version >= 7:
-        told["instance"] = ask(member.generation_id, member.member_id, group_instance_id="nobody")
+        results["instance"] = send(member.generation_id, member.member_id, group_instance_id="nobody")
     second = Member(lab, group)
     second.start_join()
     second.finish()
     second.start_join()
     member.await_rebalance()
-    told["rebalancing"] = ask(member.generation_id, member.member_id)
+    results["rebalancing"] = send(member.generation_id, member.member_id)
     member.join()
     second.finish()
-    told["before the sync"] = ask(member.generation_id, member.member_id)
+    results["before the sync"] = send(member.generation_id, member.member_id)
     second.leave()
     member.leave()
-    told["after leaving"] = ask(member.generation_id, member.member_id)
-    told["simple, after leaving"] = ask(-1, "")
-    return told
+    results["after leaving"] = send(member.generation_id, member.member_id)
+    results["simple, after leaving"] = send(-1, "")
+    return results
 
 
 @probe(each=versions(ApiKey.OFFSET_FETCH))
-def fetch_offsets(lab: Lab, version: int) -> Answer:
+def fetch_offsets(lab: Lab, version: int) -> Observation:
     topic = lab.topic("committed", partitions=2)
     group = lab.name(f"fetched-{version}")
     commit(lab, group, topic, 5, epoch=2)
     commit(lab, "", topic, 1)
-    told = {
+    results = {
         "both": fetch(lab, group, topic, 0, 1, version=version),
         "unknown partition": fetch(lab, group, topic, 9, version=version),
         "no partitions": fetch(lab, group, topic, version=version),
@@ -171,17 +171,17 @@ def fetch_offsets(lab: Lab, version: int) -> Answer:
         "partition twice": fetch(lab, group, topic, 0, 0, version=version),
     }
     if version <= 9:
-        told["unknown topic"] = fetch(lab, group, lab.name("absent"), 0, version=version)
+        results["unknown topic"] = fetch(lab, group, lab.name("absent"), 0, version=version)
     if version >= 2:
-        told["all"] = fetch(lab, group, None, version=version)
-        told["all of an unknown group"] = fetch(lab, lab.name("no-such-group"), None, version=version)
+        results["all"] = fetch(lab, group, None, version=version)
+        results["all of an unknown group"] = fetch(lab, lab.name("no-such-group"), None, version=version)
     if version >= 9:
-        told["as a stranger"] = fetch(lab, group, topic, 0, version=version, member=("nobody", 3))
-    return told
+        results["as a stranger"] = fetch(lab, group, topic, 0, version=version, member=("nobody", 3))
+    return results
 
 
 @probe(each=[8, 10])
-def fetch_for_several_groups(lab: Lab, version: int) -> Answer:
+def fetch_for_several_groups(lab: Lab, version: int) -> Observation:
     topic = lab.topic("committed", partitions=2)
     name = {"topic_id": lab.topic_id(topic)} if version >= 10 else {"name": topic}
     first, second = lab.name(f"several-1-{version}"), lab.name(f"several-2-{version}")
@@ -190,24 +190,24 @@ def fetch_for_several_groups(lab: Lab, version: int) -> Answer:
     topics = (OffsetFetchRequestTopics(partition_indexes=(0,), **name),)
     groups = tuple(OffsetFetchRequestGroup(group_id=group, topics=topics) for group in (first, second, "", first))
     return [
-        lab.ask(ApiKey.OFFSET_FETCH, OffsetFetchRequest(groups=groups), version=version),
-        lab.ask(ApiKey.OFFSET_FETCH, OffsetFetchRequest(), version=version),
-        lab.ask(ApiKey.OFFSET_FETCH, OffsetFetchRequest(groups=groups[:1], require_stable=True), version=version),
+        lab.request(ApiKey.OFFSET_FETCH, OffsetFetchRequest(groups=groups), version=version),
+        lab.request(ApiKey.OFFSET_FETCH, OffsetFetchRequest(), version=version),
+        lab.request(ApiKey.OFFSET_FETCH, OffsetFetchRequest(groups=groups[:1], require_stable=True), version=version),
     ]
 
 
 @probe()
-def delete_offsets(lab: Lab) -> Answer:
+def delete_offsets(lab: Lab) -> Observation:
     topic, other = lab.topic("committed", partitions=2), lab.topic("other", partitions=1)
     group = lab.name("deleted-offsets")
     commit(lab, group, topic, 5, 6)
 
-    def delete(name: str, *partitions: int, of: str = group) -> Answer:
+    def delete(name: str, *partitions: int, of: str = group) -> Observation:
         indexes = tuple(OffsetDeleteRequestPartition(partition_index=index) for index in partitions)
         request = OffsetDeleteRequest(group_id=of, topics=(OffsetDeleteRequestTopic(name=name, partitions=indexes),))
-        return lab.ask(ApiKey.OFFSET_DELETE, request)
+        return lab.request(ApiKey.OFFSET_DELETE, request)
 
-    told = {
+    results = {
         "good": delete(topic, 0),
         "again": delete(topic, 0),
         "unknown partition": delete(topic, 9),
@@ -218,15 +218,15 @@ def delete_offsets(lab: Lab) -> Answer:
     }
     member = stable(lab, "deleted-offsets-of-members", topic)
     commit(lab, member.group, topic, 5, generation_id_or_member_epoch=member.generation_id, member_id=member.member_id)
-    told["subscribed"] = delete(topic, 0, of=member.group)
-    told["not subscribed"] = delete(other, 0, of=member.group)
+    results["subscribed"] = delete(topic, 0, of=member.group)
+    results["not subscribed"] = delete(other, 0, of=member.group)
     member.leave()
-    told["members have left"] = delete(topic, 0, of=member.group)
-    return told
+    results["members have left"] = delete(topic, 0, of=member.group)
+    return results
 
 
 @probe()
-def offsets_of_a_deleted_group_and_topic(lab: Lab) -> Answer:
+def offsets_of_a_deleted_group_and_topic(lab: Lab) -> Observation:
     from ottla._protocol.messages.delete_groups import DeleteGroupsRequest
     from ottla._protocol.messages.delete_topics import DeleteTopicsRequest, DeleteTopicState
 
@@ -237,6 +237,6 @@ def offsets_of_a_deleted_group_and_topic(lab: Lab) -> Answer:
     request = DeleteTopicsRequest(topics=(DeleteTopicState(name=doomed),), timeout_ms=5000)
     lab.call(ApiKey.DELETE_TOPICS, request)
     lab.settle()
-    told = [fetch(lab, group, None)]
-    told += [lab.ask(ApiKey.DELETE_GROUPS, DeleteGroupsRequest(groups_names=(group,)))]
-    return [*told, fetch(lab, group, None), fetch(lab, group, topic, 0)]
+    results = [fetch(lab, group, None)]
+    results += [lab.request(ApiKey.DELETE_GROUPS, DeleteGroupsRequest(groups_names=(group,)))]
+    return [*results, fetch(lab, group, None), fetch(lab, group, topic, 0)]

@@ -11,7 +11,7 @@ from ottla._protocol.messages.incremental_alter_configs import AlterConfigsResou
 from ottla._protocol.messages.incremental_alter_configs import IncrementalAlterConfigsRequest
 from ottla._protocol.messages.list_config_resources import ListConfigResourcesRequest
 from ottla._protocol.versions import ApiKey
-from tests.golden.lab import Answer, Lab, probe, versions
+from tests.golden.lab import Lab, Observation, probe, versions
 from tests.golden.probes.topics import node_id
 
 TOPIC, BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP = 2, 4, 8, 16, 32
@@ -53,23 +53,23 @@ def without_own_settings(configs: list[dict[str, Any]]) -> None:
 
 def describe(
     lab: Lab, kind: int, name: str, *keys: str, version: int = 4, every_key: bool = False, **fields: Any
-) -> Answer:
+) -> Observation:
     entry = DescribeConfigsResource(
         resource_type=kind, resource_name=name, configuration_keys=None if every_key else keys
     )
     request = DescribeConfigsRequest(resources=(entry,), **fields)
-    answer = lab.ask(ApiKey.DESCRIBE_CONFIGS, request, version=version)
-    if kind in {TOPIC, BROKER} and answer["results"][0].get("configs"):
+    response = lab.request(ApiKey.DESCRIBE_CONFIGS, request, version=version)
+    if kind in {TOPIC, BROKER} and response["results"][0].get("configs"):
         # Ignore min.insync.replicas, which a cluster with eligible leader replicas sets for all brokers.
-        configs = answer["results"][0]["configs"]
-        answer["results"][0]["configs"] = [c for c in configs if c["name"] != "min.insync.replicas"]
+        configs = response["results"][0]["configs"]
+        response["results"][0]["configs"] = [c for c in configs if c["name"] != "min.insync.replicas"]
     if kind == TOPIC:
-        without_own_settings(answer["results"][0].get("configs", []))
-    return answer
+        without_own_settings(response["results"][0].get("configs", []))
+    return response
 
 
 @probe(each=versions(ApiKey.DESCRIBE_CONFIGS))
-def topic_configs(lab: Lab, version: int) -> Answer:
+def topic_configs(lab: Lab, version: int) -> Observation:
     topic = lab.topic(f"configured-{version}", segment_ms="1000", cleanup_policy="compact")
     documentation = {"include_documentation": True} if version >= 3 else {}
     return {
@@ -86,25 +86,27 @@ def topic_configs(lab: Lab, version: int) -> Answer:
 
 
 @probe()
-def broker_configs(lab: Lab) -> Answer:
+def broker_configs(lab: Lab) -> Observation:
     """Each key with its source, type and flags. Host-specific values are omitted."""
-    answer = describe(lab, BROKER, str(node_id(lab)), every_key=True, include_synonyms=True, include_documentation=True)
-    without_own_settings(answer["results"][0]["configs"])
-    return {config.pop("name"): config for config in answer["results"][0]["configs"]}
+    response = describe(
+        lab, BROKER, str(node_id(lab)), every_key=True, include_synonyms=True, include_documentation=True
+    )
+    without_own_settings(response["results"][0]["configs"])
+    return {config.pop("name"): config for config in response["results"][0]["configs"]}
 
 
 @probe(each=["", "x", "999", "-1"])
-def other_broker(lab: Lab, name: str) -> Answer:
+def other_broker(lab: Lab, name: str) -> Observation:
     return describe(lab, BROKER, name, "log.retention.ms", "log.cleaner.threads")
 
 
 @probe(each=[0, 1, 3, 5, 99, -1])
-def other_resource_type(lab: Lab, kind: int) -> Answer:
+def other_resource_type(lab: Lab, kind: int) -> Observation:
     return [describe(lab, kind, "x"), *[alter(lab, kind, "x", Change(name="a", value="b"))]]
 
 
 @probe()
-def group_and_client_metrics_configs(lab: Lab) -> Answer:
+def group_and_client_metrics_configs(lab: Lab) -> Observation:
     return {
         "group": describe(lab, GROUP, lab.name("group"), every_key=True, include_synonyms=True),
         "group without a name": describe(lab, GROUP, "", every_key=True),
@@ -114,35 +116,37 @@ def group_and_client_metrics_configs(lab: Lab) -> Answer:
 
 
 @probe()
-def broker_logger(lab: Lab) -> Answer:
+def broker_logger(lab: Lab) -> Observation:
     return [describe(lab, BROKER_LOGGER, "999", every_key=True), describe(lab, BROKER_LOGGER, "", every_key=True)]
 
 
 @probe()
-def one_resource_twice(lab: Lab) -> Answer:
+def one_resource_twice(lab: Lab) -> Observation:
     topic = lab.topic("configured")
     entry = DescribeConfigsResource(resource_type=TOPIC, resource_name=topic, configuration_keys=("segment.ms",))
-    return lab.ask(ApiKey.DESCRIBE_CONFIGS, DescribeConfigsRequest(resources=(entry, entry)))
+    return lab.request(ApiKey.DESCRIBE_CONFIGS, DescribeConfigsRequest(resources=(entry, entry)))
 
 
-def alter(lab: Lab, kind: int, name: str, *changes: Change, version: int = 1, validate_only: bool = False) -> Answer:
+def alter(
+    lab: Lab, kind: int, name: str, *changes: Change, version: int = 1, validate_only: bool = False
+) -> Observation:
     entry = ChangedResource(resource_type=kind, resource_name=name, configs=changes)
     request = IncrementalAlterConfigsRequest(resources=(entry,), validate_only=validate_only)
-    return lab.ask(ApiKey.INCREMENTAL_ALTER_CONFIGS, request, version=version)
+    return lab.request(ApiKey.INCREMENTAL_ALTER_CONFIGS, request, version=version)
 
 
-def changed(lab: Lab, topic: str) -> Answer:
+def changed(lab: Lab, topic: str) -> Observation:
     """Return the topic's own config overrides."""
     lab.settle()
-    answer = describe(lab, TOPIC, topic, every_key=True)["results"][0]["configs"]
-    return {config["name"]: config.get("value") for config in answer if config.get("config_source") == 1}
+    response = describe(lab, TOPIC, topic, every_key=True)["results"][0]["configs"]
+    return {config["name"]: config.get("value") for config in response if config.get("config_source") == 1}
 
 
 @probe(each=versions(ApiKey.INCREMENTAL_ALTER_CONFIGS))
-def incremental_changes(lab: Lab, version: int) -> Answer:
+def incremental_changes(lab: Lab, version: int) -> Observation:
     topic = lab.topic(f"altered-{version}")
 
-    def change(*changes: Change, validate_only: bool = False) -> Answer:
+    def change(*changes: Change, validate_only: bool = False) -> Observation:
         return [
             alter(lab, TOPIC, topic, *changes, version=version, validate_only=validate_only),
             changed(lab, topic),
@@ -177,7 +181,7 @@ def incremental_changes(lab: Lab, version: int) -> Answer:
 
 
 @probe()
-def incremental_changes_of_what_is_absent(lab: Lab) -> Answer:
+def incremental_changes_of_what_is_absent(lab: Lab) -> Observation:
     change = Change(name="retention.ms", config_operation=SET, value="5000")
     topic = lab.topic("altered-twice")
     entry = ChangedResource(resource_type=TOPIC, resource_name=topic, configs=(change,))
@@ -187,7 +191,7 @@ def incremental_changes_of_what_is_absent(lab: Lab) -> Answer:
         "empty name": alter(lab, TOPIC, "", change),
         "broker 999": alter(lab, BROKER, "999", Change(name="log.cleaner.threads", value="2")),
         "broker x": alter(lab, BROKER, "x", Change(name="log.cleaner.threads", value="2")),
-        "resource twice": lab.ask(
+        "resource twice": lab.request(
             ApiKey.INCREMENTAL_ALTER_CONFIGS, IncrementalAlterConfigsRequest(resources=(entry, entry))
         ),
     }
@@ -215,15 +219,15 @@ BROKER_CHANGES = [
 
 
 @probe(each=range(len(BROKER_CHANGES)))
-def broker_changes(lab: Lab, number: int) -> Answer:
+def broker_changes(lab: Lab, number: int) -> Observation:
     """Validated only: on one broker, and for all brokers (an empty name)."""
     key, value = BROKER_CHANGES[number]
     change = Change(name=key, config_operation=SET, value=value)
-    told = [f"{key}={value}"]
+    results = [f"{key}={value}"]
     for name in (str(node_id(lab)), ""):
-        answer = alter(lab, BROKER, name, change, validate_only=True)
-        told.append(answer["responses"][0].get("error_code", "NONE"))
-    return told
+        response = alter(lab, BROKER, name, change, validate_only=True)
+        results.append(response["responses"][0].get("error_code", "NONE"))
+    return results
 
 
 @probe(
@@ -252,7 +256,7 @@ def broker_changes(lab: Lab, number: int) -> Answer:
         "ssl.truststore.type",
     )
 )
-def security_without_a_listener(lab: Lab, key: str) -> Answer:
+def security_without_a_listener(lab: Lab, key: str) -> Observation:
     """Per-listener keys, set to their current values for one broker and cluster-wide."""
     values = {
         "principal.builder.class": "org.apache.kafka.common.security.authenticator.DefaultKafkaPrincipalBuilder",
@@ -268,41 +272,41 @@ def security_without_a_listener(lab: Lab, key: str) -> Answer:
         "ssl.cipher.suites": "",
     }
     change = Change(name=key, config_operation=SET, value=values.get(key, "DEFAULT"))
-    told = []
+    results = []
     for name in (str(node_id(lab)), ""):
-        answer = alter(lab, BROKER, name, change, validate_only=True)
-        told.append(answer["responses"][0].get("error_code", "NONE"))
-    return told
+        response = alter(lab, BROKER, name, change, validate_only=True)
+        results.append(response["responses"][0].get("error_code", "NONE"))
+    return results
 
 
 @probe()
-def broker_default_is_seen_by_topics(lab: Lab) -> Answer:
+def broker_default_is_seen_by_topics(lab: Lab) -> Observation:
     """A changed cluster default appears at a topic, with its source among the synonyms, until it is deleted."""
     topic = lab.topic("inherits")
     keys = ("segment.ms", "flush.ms")
     own = str(node_id(lab))
-    told = []
+    results = []
     for name, value in (("", "123456"), (own, "654321")):
-        told.append(alter(lab, BROKER, name, Change(name="log.roll.ms", config_operation=SET, value=value)))
+        results.append(alter(lab, BROKER, name, Change(name="log.roll.ms", config_operation=SET, value=value)))
         lab.settle()
-        told.append(describe(lab, TOPIC, topic, *keys, include_synonyms=True))
-    told.append(describe(lab, BROKER, own, "log.roll.ms", "log.roll.hours", include_synonyms=True))
-    told.append(describe(lab, BROKER, "", every_key=True, include_synonyms=True))
-    told += [alter(lab, BROKER, name, Change(name="log.roll.ms", config_operation=DELETE)) for name in (own, "")]
+        results.append(describe(lab, TOPIC, topic, *keys, include_synonyms=True))
+    results.append(describe(lab, BROKER, own, "log.roll.ms", "log.roll.hours", include_synonyms=True))
+    results.append(describe(lab, BROKER, "", every_key=True, include_synonyms=True))
+    results += [alter(lab, BROKER, name, Change(name="log.roll.ms", config_operation=DELETE)) for name in (own, "")]
     lab.settle()
-    told.append(describe(lab, TOPIC, topic, *keys, include_synonyms=True))
-    return told
+    results.append(describe(lab, TOPIC, topic, *keys, include_synonyms=True))
+    return results
 
 
 @probe(each=versions(ApiKey.ALTER_CONFIGS))
-def full_replacement(lab: Lab, version: int) -> Answer:
+def full_replacement(lab: Lab, version: int) -> Observation:
     topic = lab.topic(f"replaced-{version}", segment_ms="1000")
 
-    def replace(name: str = topic, validate_only: bool = False, **configs: str | None) -> Answer:
+    def replace(name: str = topic, validate_only: bool = False, **configs: str | None) -> Observation:
         entries = tuple(AlterableConfig(name=key.replace("_", "."), value=value) for key, value in configs.items())
         entry = AlterConfigsResource(resource_type=TOPIC, resource_name=name, configs=entries)
         request = AlterConfigsRequest(resources=(entry,), validate_only=validate_only)
-        return [lab.ask(ApiKey.ALTER_CONFIGS, request, version=version), changed(lab, topic)]
+        return [lab.request(ApiKey.ALTER_CONFIGS, request, version=version), changed(lab, topic)]
 
     return {
         "validate": replace(validate_only=True, retention_ms="1"),
@@ -316,19 +320,19 @@ def full_replacement(lab: Lab, version: int) -> Answer:
 
 
 @probe(each=[0, 1])
-def list_config_resources(lab: Lab, version: int) -> Answer:
+def list_config_resources(lab: Lab, version: int) -> Observation:
     topic = lab.topic("configured")
 
-    def ask(*kinds: int) -> Answer:
+    def send(*kinds: int) -> Observation:
         request = ListConfigResourcesRequest(resource_types=kinds)
-        answer = lab.call(ApiKey.LIST_CONFIG_RESOURCES, request, version=version)
-        kinds_found = sorted({entry.resource_type for entry in answer.config_resources})
-        own = [entry for entry in answer.config_resources if entry.resource_name == topic]
-        return [answer.error_code, kinds_found, own]
+        response = lab.call(ApiKey.LIST_CONFIG_RESOURCES, request, version=version)
+        kinds_found = sorted({entry.resource_type for entry in response.config_resources})
+        own = [entry for entry in response.config_resources if entry.resource_name == topic]
+        return [response.error_code, kinds_found, own]
 
     if version == 0:
-        return ask()
+        return send()
     return {
-        str(kinds): ask(*kinds)
+        str(kinds): send(*kinds)
         for kinds in ((TOPIC,), (BROKER,), (GROUP,), (TOPIC, BROKER), (99,), (0,), (BROKER_LOGGER,))
     }

@@ -21,7 +21,7 @@ from ottla._protocol.messages.offset_delete import (
 )
 from ottla._protocol.versions import ApiKey
 from ottla.errors import ErrorCode
-from tests.golden.lab import Answer, Lab, probe, versions
+from tests.golden.lab import Lab, Observation, probe, versions
 from tests.golden.probes.commits import commit, fetch
 from tests.golden.probes.groups import join_request, stable
 
@@ -46,14 +46,14 @@ class Group:
         request = ConsumerGroupHeartbeatRequest(member_id=member_id, member_epoch=epoch, **given)
         return self.lab.call(ApiKey.CONSUMER_GROUP_HEARTBEAT, request, version=version)
 
-    def beat(self, member_id: str, epoch: int, **fields: Any) -> Answer:
+    def beat(self, member_id: str, epoch: int, **fields: Any) -> Observation:
         return self.lab.plain(self.call(member_id, epoch, **fields))
 
-    def enter(self, member_id: str, **fields: Any) -> Answer:
+    def enter(self, member_id: str, **fields: Any) -> Observation:
         whole = {"rebalance_timeout_ms": 30_000, "owned": (), "subscribed_topic_names": (self.topic,)}
         return self.beat(member_id, 0, **whole | fields)
 
-    def describe(self, *, version: int = 1) -> Answer:
+    def describe(self, *, version: int = 1) -> Observation:
         """Describe the group, with members and their topics in a fixed order."""
         request = ConsumerGroupDescribeRequest(group_ids=(self.group,))
         (found,) = self.lab.plain(self.lab.call(ApiKey.CONSUMER_GROUP_DESCRIBE, request, version=version))["groups"]
@@ -64,17 +64,17 @@ class Group:
         """Wait for the next target assignment, which is computed once per second."""
         time.sleep(1.1)
 
-    def share(self) -> list[Answer]:
+    def share(self) -> list[Observation]:
         """Join two members that share the topic, and return all responses."""
-        told = [self.enter("a")]
+        results = [self.enter("a")]
         self.wait_for_interval()
-        told.append(self.enter("b"))
-        told.append(self.beat("a", 2, owned=(0, 1, 2, 3)))
-        return told
+        results.append(self.enter("b"))
+        results.append(self.beat("a", 2, owned=(0, 1, 2, 3)))
+        return results
 
 
 @probe(each=versions(ApiKey.CONSUMER_GROUP_HEARTBEAT))
-def requests_without_sense(lab: Lab, version: int) -> Answer:
+def requests_without_sense(lab: Lab, version: int) -> Observation:
     group = Group(lab, f"senseless-{version}")
     return {
         "no group": group.enter("a", group_id="", version=version),
@@ -96,9 +96,9 @@ def requests_without_sense(lab: Lab, version: int) -> Answer:
 
 
 @probe()
-def unknown_groups_and_members(lab: Lab) -> Answer:
+def unknown_groups_and_members(lab: Lab) -> Observation:
     group = Group(lab, "unknowns")
-    answers = {
+    responses = {
         "group, later": group.beat("a", 1),
         "group, leaving": group.beat("a", -1),
         "group, pausing": group.beat("a", -2, instance_id="i"),
@@ -106,7 +106,7 @@ def unknown_groups_and_members(lab: Lab) -> Answer:
         "group described, version 0": group.describe(version=0),
     }
     group.enter("a")
-    return answers | {
+    return responses | {
         "member, later": group.beat("b", 1),
         "member, leaving": group.beat("b", -1),
         "instance, later": group.beat("a", 2, instance_id="i"),
@@ -115,7 +115,7 @@ def unknown_groups_and_members(lab: Lab) -> Answer:
 
 
 @probe()
-def first_member(lab: Lab) -> Answer:
+def first_member(lab: Lab) -> Observation:
     group = Group(lab, "first")
     return {
         "join": group.enter("a"),
@@ -134,11 +134,11 @@ def first_member(lab: Lab) -> Answer:
 
 
 @probe()
-def wrong_epochs(lab: Lab) -> Answer:
+def wrong_epochs(lab: Lab) -> Observation:
     group = Group(lab, "epochs")
-    told = group.share()
+    results = group.share()
     return {
-        "sharing": told,
+        "sharing": results,
         "described while revoking": group.describe(),
         "still owns": group.beat("a", 2, owned=(0, 1, 2, 3)),
         "does not say": group.beat("a", 2),
@@ -158,7 +158,7 @@ def wrong_epochs(lab: Lab) -> Answer:
 
 
 @probe()
-def static_members(lab: Lab) -> Answer:
+def static_members(lab: Lab) -> Observation:
     group = Group(lab, "static")
     return {
         "join": group.enter("s1", instance_id="s"),
@@ -179,19 +179,19 @@ def static_members(lab: Lab) -> Answer:
 
 
 @probe()
-def subscriptions(lab: Lab) -> Answer:
+def subscriptions(lab: Lab) -> Observation:
     group = Group(lab, "subscriptions")
     other = lab.topic("modern-too", partitions=1)
-    answers = {
+    responses = {
         "to nothing": group.enter("a", subscribed_topic_names=()),
         "to what is not there": group.beat("a", 1, subscribed_topic_names=(lab.name("nowhere"),), owned=()),
     }
     group.wait_for_interval()
-    answers |= {
+    responses |= {
         "to something": group.beat("a", 2, subscribed_topic_names=(group.topic,), owned=()),
     }
     group.wait_for_interval()
-    return answers | {
+    return responses | {
         "to something else": group.beat("a", 3, subscribed_topic_names=(other,), owned=(0, 1, 2, 3)),
         "described": group.describe(),
         "let go": group.beat("a", 3, owned=()),
@@ -202,12 +202,12 @@ def subscriptions(lab: Lab) -> Answer:
 
 
 @probe()
-def member_commits(lab: Lab) -> Answer:
+def member_commits(lab: Lab) -> Observation:
     group = Group(lab, "commits")
     name = group.group
     group.share()
 
-    def put(epoch: int, *offsets: int, version: int = 9, member: str = "a") -> Answer:
+    def put(epoch: int, *offsets: int, version: int = 9, member: str = "a") -> Observation:
         return commit(
             lab,
             name,
@@ -218,7 +218,7 @@ def member_commits(lab: Lab) -> Answer:
             generation_id_or_member_epoch=epoch,
         )
 
-    answers = {
+    responses = {
         "while revoking": put(2, 1, 2, 3, 4),
         "with a later epoch": put(3, 1),
         "by nobody": put(-1, 1, member=""),
@@ -228,7 +228,7 @@ def member_commits(lab: Lab) -> Answer:
     }
     group.beat("a", 2, owned=(0, 1))
     group.beat("b", 3)
-    return answers | {
+    return responses | {
         "with its epoch": put(3, 5, 6),
         "with the epoch at which it got them": put(2, 7, 8),
         "with an older epoch": put(1, 9),
@@ -246,37 +246,37 @@ def member_commits(lab: Lab) -> Answer:
 
 
 @probe()
-def administration(lab: Lab) -> Answer:
+def administration(lab: Lab) -> Observation:
     group = Group(lab, "administration")
     name = group.group
     group.enter("a")
     commit(lab, name, group.topic, 1, 2, member_id="a", generation_id_or_member_epoch=2)
 
-    def listed(states: tuple[str, ...] = (), types: tuple[str, ...] = ()) -> Answer:
-        answer = lab.plain(lab.call(ApiKey.LIST_GROUPS, ListGroupsRequest(states_filter=states, types_filter=types)))
-        return [entry for entry in answer.get("groups", []) if entry.get("group_id") == lab.plain(name)]
+    def listed(states: tuple[str, ...] = (), types: tuple[str, ...] = ()) -> Observation:
+        response = lab.plain(lab.call(ApiKey.LIST_GROUPS, ListGroupsRequest(states_filter=states, types_filter=types)))
+        return [entry for entry in response.get("groups", []) if entry.get("group_id") == lab.plain(name)]
 
-    def delete_offsets(topic: str) -> Answer:
+    def delete_offsets(topic: str) -> Observation:
         wanted = OffsetDeleteRequestTopic(name=topic, partitions=(OffsetDeleteRequestPartition(partition_index=0),))
-        return lab.ask(ApiKey.OFFSET_DELETE, OffsetDeleteRequest(group_id=name, topics=(wanted,)))
+        return lab.request(ApiKey.OFFSET_DELETE, OffsetDeleteRequest(group_id=name, topics=(wanted,)))
 
-    def delete() -> Answer:
-        return lab.ask(ApiKey.DELETE_GROUPS, DeleteGroupsRequest(groups_names=(name,)))
+    def delete() -> Observation:
+        return lab.request(ApiKey.DELETE_GROUPS, DeleteGroupsRequest(groups_names=(name,)))
 
     classic = DescribeGroupsRequest(groups=(name,))
-    answers = {
+    responses = {
         "listed": listed(),
         "by type": listed(types=("Consumer",)),
         "by another type": listed(types=("classic",)),
         "by state": listed(states=("stable",)),
         "by another state": listed(states=("Empty",)),
-        "as a classic group": lab.ask(ApiKey.DESCRIBE_GROUPS, classic),
-        "as a classic group, version 5": lab.ask(ApiKey.DESCRIBE_GROUPS, classic, version=5),
+        "as a classic group": lab.request(ApiKey.DESCRIBE_GROUPS, classic),
+        "as a classic group, version 5": lab.request(ApiKey.DESCRIBE_GROUPS, classic, version=5),
         "delete offsets in use": delete_offsets(group.topic),
         "delete": delete(),
     }
     group.beat("a", -1)
-    return answers | {
+    return responses | {
         "delete offsets": delete_offsets(group.topic),
         "listed when empty": listed(),
         "delete when empty": delete(),
@@ -286,24 +286,24 @@ def administration(lab: Lab) -> Answer:
 
 
 @probe()
-def both_protocols(lab: Lab) -> Answer:
+def both_protocols(lab: Lab) -> Observation:
     """An empty group changes its type. (So does an active group, if its members allow it.)"""
     group = Group(lab, "both")
     name = group.group
     member = stable(lab, "modern-both")
     as_consumer_group = group.describe()
     member.leave()
-    answers = {
+    responses = {
         "a classic group described": as_consumer_group,
         "an empty classic group": group.enter("a"),
-        "another protocol type": lab.ask(ApiKey.JOIN_GROUP, join_request(name, protocol_type="connect"), version=5).get(
-            "error_code"
-        ),
+        "another protocol type": lab.request(
+            ApiKey.JOIN_GROUP, join_request(name, protocol_type="connect"), version=5
+        ).get("error_code"),
         "described": group.describe(),
     }
     group.beat("a", -1)
     again = lab.call(ApiKey.JOIN_GROUP, join_request(name), version=5)
-    return answers | {
+    return responses | {
         "an empty consumer group": again.error_code is ErrorCode.MEMBER_ID_REQUIRED,
         "which is gone": group.describe(),
     }

@@ -7,12 +7,12 @@ from typing import Any
 
 from ottla._protocol.codec import encode_request
 from ottla._protocol.versions import ApiKey
-from tests.golden.lab import CLIENT_APIS, Answer, Lab, probe, versions
+from tests.golden.lab import CLIENT_APIS, Lab, Observation, probe, versions
 
 UNSAFE = {ApiKey.UNREGISTER_BROKER, ApiKey.SASL_HANDSHAKE, ApiKey.SASL_AUTHENTICATE, ApiKey.PRODUCE}
 """Skipped: these would change the cluster, or have dedicated probes."""
 
-UNANSWERED = {(ApiKey.ADD_PARTITIONS_TO_TXN, 4), (ApiKey.ADD_PARTITIONS_TO_TXN, 5)}
+NO_RESPONSE = {(ApiKey.ADD_PARTITIONS_TO_TXN, 4), (ApiKey.ADD_PARTITIONS_TO_TXN, 5)}
 """Kafka 4.3.1 never responds to an empty batch of transactions."""
 
 WHOLE_CLUSTER = {
@@ -33,15 +33,15 @@ def default_request(api: ApiKey) -> Any:
 
 
 def register(api: ApiKey) -> None:
-    def ask(lab: Lab, version: int) -> Answer:
-        answer = lab.ask(api, default_request(api), version=version)
-        if api in WHOLE_CLUSTER and isinstance(answer, dict):
-            return answer.get("error_code", "NONE")
-        return answer
+    def send(lab: Lab, version: int) -> Observation:
+        response = lab.request(api, default_request(api), version=version)
+        if api in WHOLE_CLUSTER and isinstance(response, dict):
+            return response.get("error_code", "NONE")
+        return response
 
-    ask.__name__ = api.name.lower()
-    probe(each=[version for version in versions(api) if (api, version) not in UNANSWERED and encodable(api, version)])(
-        ask
+    send.__name__ = api.name.lower()
+    probe(each=[version for version in versions(api) if (api, version) not in NO_RESPONSE and encodable(api, version)])(
+        send
     )
 
 

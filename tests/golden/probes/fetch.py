@@ -14,7 +14,7 @@ from ottla._protocol.messages.offset_for_leader_epoch import (
 )
 from ottla._protocol.versions import ApiKey
 from tests.golden.batch import GZIP, ZSTD, Batch, values
-from tests.golden.lab import Answer, Lab, probe, versions
+from tests.golden.lab import Lab, Observation, probe, versions
 from tests.kit.wire import Connection
 
 BATCH = Batch(records=values(b"a", b"b", b"c")).encode()
@@ -40,13 +40,13 @@ def at(offset: int, *, partition: int = 0, max_bytes: int = 1 << 20, **fields: A
 
 def fetch(
     lab: Lab, topic: str, *partitions: FetchPartition, version: int = 12, max_wait_ms: int = 50, **fields: Any
-) -> Answer:
+) -> Observation:
     request = FetchRequest(max_wait_ms=max_wait_ms, topics=(wanted(lab, topic, version, *partitions),), **fields)
-    return lab.ask(ApiKey.FETCH, request, version=version)
+    return lab.request(ApiKey.FETCH, request, version=version)
 
 
 @probe(each=versions(ApiKey.FETCH))
-def each_version(lab: Lab, version: int) -> Answer:
+def each_version(lab: Lab, version: int) -> Observation:
     topic = filled(lab)
     return {
         "first": fetch(lab, topic, at(0), version=version),
@@ -59,35 +59,35 @@ def each_version(lab: Lab, version: int) -> Answer:
 
 
 @probe(each=[-1, -2, -9223372036854775808, 9223372036854775807])
-def offset_out_of_range(lab: Lab, offset: int) -> Answer:
+def offset_out_of_range(lab: Lab, offset: int) -> Observation:
     return fetch(lab, filled(lab), at(offset))
 
 
 @probe(each=[4, 12])
-def unknown_topic(lab: Lab, version: int) -> Answer:
+def unknown_topic(lab: Lab, version: int) -> Observation:
     return fetch(lab, lab.name("absent"), at(0), version=version)
 
 
 @probe(each=["unknown", "zero", "of a deleted topic"])
-def unknown_topic_id(lab: Lab, kind: str) -> Answer:
+def unknown_topic_id(lab: Lab, kind: str) -> Observation:
     topic_id = None if kind == "zero" else uuid.UUID(int=0x77 << 64)
     topic = FetchTopic(topic_id=topic_id, partitions=(at(0),))
-    return lab.ask(ApiKey.FETCH, FetchRequest(max_wait_ms=50, topics=(topic,)), version=17)
+    return lab.request(ApiKey.FETCH, FetchRequest(max_wait_ms=50, topics=(topic,)), version=17)
 
 
 @probe(each=[0, 1, 60, 61, 150, 250, 1 << 20])
-def partition_max_bytes(lab: Lab, max_bytes: int) -> Answer:
+def partition_max_bytes(lab: Lab, max_bytes: int) -> Observation:
     """The first batch is returned even if larger."""
     return fetch(lab, filled(lab), at(0, max_bytes=max_bytes))
 
 
 @probe(each=[0, 1, 150, 1 << 20, 2147483647])
-def max_bytes(lab: Lab, max_bytes: int) -> Answer:
+def max_bytes(lab: Lab, max_bytes: int) -> Observation:
     return fetch(lab, filled(lab), at(0), max_bytes=max_bytes)
 
 
 @probe()
-def max_bytes_over_partitions(lab: Lab) -> Answer:
+def max_bytes_over_partitions(lab: Lab) -> Observation:
     topic = lab.topic("two-filled", partitions=2)
     lab.produce(topic, BATCH, BATCH)
     lab.produce(topic, BATCH, BATCH, partition=1)
@@ -100,25 +100,25 @@ def max_bytes_over_partitions(lab: Lab) -> Answer:
 
 
 @probe(each=[-1, 0])
-def negative_limits(lab: Lab, size: int) -> Answer:
+def negative_limits(lab: Lab, size: int) -> Observation:
     topic = filled(lab)
     return [fetch(lab, topic, at(0, max_bytes=size)), fetch(lab, topic, at(0), max_wait_ms=size, min_bytes=size)]
 
 
 @probe(each=[-2, -1, 0, 1, 5])
-def current_leader_epoch(lab: Lab, epoch: int) -> Answer:
+def current_leader_epoch(lab: Lab, epoch: int) -> Observation:
     topic = filled(lab)
     return [fetch(lab, topic, at(0, current_leader_epoch=epoch), version=version) for version in (9, 12, 17)]
 
 
 @probe(each=[-1, 0, 1, 9])
-def last_fetched_epoch(lab: Lab, epoch: int) -> Answer:
+def last_fetched_epoch(lab: Lab, epoch: int) -> Observation:
     topic = filled(lab)
     return [fetch(lab, topic, at(offset, last_fetched_epoch=epoch)) for offset in (0, 4, 9, 12)]
 
 
 @probe(each=[0, 1, 7, -2, -3])
-def replica_id(lab: Lab, replica: int) -> Answer:
+def replica_id(lab: Lab, replica: int) -> Observation:
     """A consumer that claims to be a replica."""
     topic = filled(lab)
     state = ReplicaState(replica_id=replica)
@@ -129,44 +129,44 @@ def replica_id(lab: Lab, replica: int) -> Answer:
 
 
 @probe(each=[-1, 2, 5])
-def isolation_level(lab: Lab, level: int) -> Answer:
+def isolation_level(lab: Lab, level: int) -> Observation:
     return fetch(lab, filled(lab), at(0), isolation_level=level)
 
 
 @probe(each=["twice in a topic", "topic twice"])
-def partition_twice(lab: Lab, kind: str) -> Answer:
+def partition_twice(lab: Lab, kind: str) -> Observation:
     topic = filled(lab)
     entries = [(at(0), at(3))] if kind == "twice in a topic" else [(at(0),), (at(3),)]
     topics = tuple(FetchTopic(topic=topic, partitions=partitions) for partitions in entries)
-    return lab.ask(ApiKey.FETCH, FetchRequest(max_wait_ms=50, topics=topics), version=12)
+    return lab.request(ApiKey.FETCH, FetchRequest(max_wait_ms=50, topics=topics), version=12)
 
 
 @probe()
-def below_the_log_start(lab: Lab) -> Answer:
+def below_the_log_start(lab: Lab) -> Observation:
     topic = filled(lab, "trimmed")
     partition = DeleteRecordsPartition(partition_index=0, offset=4)
     request = DeleteRecordsRequest(topics=(DeleteRecordsTopic(name=topic, partitions=(partition,)),), timeout_ms=5000)
-    trimmed = lab.ask(ApiKey.DELETE_RECORDS, request)
+    trimmed = lab.request(ApiKey.DELETE_RECORDS, request)
     return [trimmed, *[fetch(lab, topic, at(offset)) for offset in (0, 3, 4, 9)]]
 
 
 @probe(each=[4, 9, 10, 12])
-def zstd_in_each_version(lab: Lab, version: int) -> Answer:
+def zstd_in_each_version(lab: Lab, version: int) -> Observation:
     topic = lab.topic(f"zstd-fetch-{version}")
     lab.produce(topic, Batch(attributes=GZIP).encode(), Batch(attributes=ZSTD).encode())
-    answer = fetch(lab, topic, at(0), version=version)
-    return [without_size(answer), without_size(fetch(lab, topic, at(1), version=version))]
+    response = fetch(lab, topic, at(0), version=version)
+    return [without_size(response), without_size(fetch(lab, topic, at(1), version=version))]
 
 
-def without_size(answer: Answer) -> Answer:
+def without_size(response: Observation) -> Observation:
     """Drop the sizes: compressors produce different sizes for the same records."""
-    for batch in answer["responses"][0]["partitions"][0].get("records") or []:
+    for batch in response["responses"][0]["partitions"][0].get("records") or []:
         del batch["size"]
-    return answer
+    return response
 
 
 @probe(each=[4, 12])
-def zstd_topic_in_each_version(lab: Lab, version: int) -> Answer:
+def zstd_topic_in_each_version(lab: Lab, version: int) -> Observation:
     topic = lab.topic("zstd-topic", compression_type="zstd")
     lab.produce(topic, BATCH)
     return without_size(fetch(lab, topic, at(0), version=version))
@@ -186,7 +186,7 @@ class Session:
         session_id: int | None = None,
         version: int = 12,
         forgotten: tuple[ForgottenTopic, ...] = (),
-    ) -> Answer:
+    ) -> Observation:
         request = FetchRequest(
             max_wait_ms=50,
             min_bytes=1,
@@ -195,43 +195,43 @@ class Session:
             topics=topics,
             forgotten_topics_data=forgotten,
         )
-        answer = self.connection.call(ApiKey.FETCH, version, request)
-        found = self.lab.plain(answer)
-        if answer.session_id:
-            known, self.session_id = self.session_id, answer.session_id
-            found["session_id"] = "<same>" if known == answer.session_id else "<new>"
+        response = self.connection.call(ApiKey.FETCH, version, request)
+        found = self.lab.plain(response)
+        if response.session_id:
+            known, self.session_id = self.session_id, response.session_id
+            found["session_id"] = "<same>" if known == response.session_id else "<new>"
         return found
 
 
 @probe()
-def session_life(lab: Lab) -> Answer:
+def session_life(lab: Lab) -> Observation:
     topic = filled(lab, "session", partitions=3)
     with lab.connect() as connection:
         session = Session(lab, connection)
         whole = FetchTopic(topic=topic, partitions=(at(0), at(0, partition=1), at(0, partition=2)))
-        told = [["create", session.fetch(0, whole)]]
-        told += [["nothing new", session.fetch(1)]]
-        told += [["move on", session.fetch(2, FetchTopic(topic=topic, partitions=(at(9),)))]]
-        told += [["nothing again", session.fetch(3)]]
+        results = [["create", session.fetch(0, whole)]]
+        results += [["nothing new", session.fetch(1)]]
+        results += [["move on", session.fetch(2, FetchTopic(topic=topic, partitions=(at(9),)))]]
+        results += [["nothing again", session.fetch(3)]]
         lab.produce(topic, BATCH, partition=1)
-        told += [["one has news", session.fetch(4)]]
-        told += [["and still has", session.fetch(5)]]
-        told += [["other limits", session.fetch(6, FetchTopic(topic=topic, partitions=(at(0, max_bytes=1),)))]]
+        results += [["one has news", session.fetch(4)]]
+        results += [["and still has", session.fetch(5)]]
+        results += [["other limits", session.fetch(6, FetchTopic(topic=topic, partitions=(at(0, max_bytes=1),)))]]
         forgotten = (ForgottenTopic(topic=topic, partitions=(0, 1)),)
-        told += [["forget", session.fetch(7, forgotten=forgotten)]]
-        told += [["forget what is not in it", session.fetch(8, forgotten=forgotten)]]
-        told += [["out of range", session.fetch(9, FetchTopic(topic=topic, partitions=(at(99, partition=2),)))]]
-        told += [["back in range", session.fetch(10, FetchTopic(topic=topic, partitions=(at(0, partition=2),)))]]
-        told += [["unknown partition", session.fetch(11, FetchTopic(topic=topic, partitions=(at(0, partition=8),)))]]
-        told += [["wrong epoch", session.fetch(99)]]
-        told += [["right epoch after a wrong one", session.fetch(12)]]
-        told += [["close", session.fetch(-1)]]
-        told += [["after the end", session.fetch(13)]]
-    return told
+        results += [["forget", session.fetch(7, forgotten=forgotten)]]
+        results += [["forget what is not in it", session.fetch(8, forgotten=forgotten)]]
+        results += [["out of range", session.fetch(9, FetchTopic(topic=topic, partitions=(at(99, partition=2),)))]]
+        results += [["back in range", session.fetch(10, FetchTopic(topic=topic, partitions=(at(0, partition=2),)))]]
+        results += [["unknown partition", session.fetch(11, FetchTopic(topic=topic, partitions=(at(0, partition=8),)))]]
+        results += [["wrong epoch", session.fetch(99)]]
+        results += [["right epoch after a wrong one", session.fetch(12)]]
+        results += [["close", session.fetch(-1)]]
+        results += [["after the end", session.fetch(13)]]
+    return results
 
 
 @probe()
-def session_errors(lab: Lab) -> Answer:
+def session_errors(lab: Lab) -> Observation:
     topic = filled(lab)
     whole = FetchTopic(topic=topic, partitions=(at(0),))
     with lab.connect() as connection:
@@ -248,34 +248,34 @@ def session_errors(lab: Lab) -> Answer:
 
 
 @probe()
-def session_with_everything_forgotten(lab: Lab) -> Answer:
+def session_with_everything_forgotten(lab: Lab) -> Observation:
     topic = filled(lab)
     with lab.connect() as connection:
         session = Session(lab, connection)
-        told = [session.fetch(0, FetchTopic(topic=topic, partitions=(at(0),)))]
-        told += [session.fetch(1, forgotten=(ForgottenTopic(topic=topic, partitions=(0,)),))]
-        told += [session.fetch(2)]
-    return told
+        results = [session.fetch(0, FetchTopic(topic=topic, partitions=(at(0),)))]
+        results += [session.fetch(1, forgotten=(ForgottenTopic(topic=topic, partitions=(0,)),))]
+        results += [session.fetch(2)]
+    return results
 
 
 @probe()
-def session_of_topic_ids(lab: Lab) -> Answer:
+def session_of_topic_ids(lab: Lab) -> Observation:
     topic = filled(lab)
     topic_id = lab.topic_id(topic)
     with lab.connect() as connection:
         session = Session(lab, connection)
-        told = [session.fetch(0, FetchTopic(topic_id=topic_id, partitions=(at(0),)), version=17)]
-        told += [session.fetch(1, version=17)]
+        results = [session.fetch(0, FetchTopic(topic_id=topic_id, partitions=(at(0),)), version=17)]
+        results += [session.fetch(1, version=17)]
         unknown = FetchTopic(topic_id=uuid.UUID(int=0x99 << 64), partitions=(at(0),))
-        told += [session.fetch(2, unknown, version=17)]
-        told += [session.fetch(3, version=17)]
-        told += [["by name now", session.fetch(4, version=12)]]
-        told += [["by id again", session.fetch(5, version=17)]]
-    return told
+        results += [session.fetch(2, unknown, version=17)]
+        results += [session.fetch(3, version=17)]
+        results += [["by name now", session.fetch(4, version=12)]]
+        results += [["by id again", session.fetch(5, version=17)]]
+    return results
 
 
 @probe()
-def empty_topics_of_a_session(lab: Lab) -> Answer:
+def empty_topics_of_a_session(lab: Lab) -> Observation:
     topic = filled(lab)
     with lab.connect() as connection:
         session = Session(lab, connection)
@@ -283,14 +283,14 @@ def empty_topics_of_a_session(lab: Lab) -> Answer:
 
 
 @probe(each=versions(ApiKey.OFFSET_FOR_LEADER_EPOCH))
-def end_of_leader_epoch(lab: Lab, version: int) -> Answer:
+def end_of_leader_epoch(lab: Lab, version: int) -> Observation:
     topic = filled(lab)
 
-    def end(epoch: int, current: int = -1, *, partition: int = 0, name: str = topic, replica: int = -1) -> Answer:
+    def end(epoch: int, current: int = -1, *, partition: int = 0, name: str = topic, replica: int = -1) -> Observation:
         wanted = OffsetForLeaderPartition(partition=partition, current_leader_epoch=current, leader_epoch=epoch)
         entry = OffsetForLeaderTopic(topic=name, partitions=(wanted,))
         request = OffsetForLeaderEpochRequest(replica_id=replica, topics=(entry,))
-        return lab.ask(ApiKey.OFFSET_FOR_LEADER_EPOCH, request, version=version)
+        return lab.request(ApiKey.OFFSET_FOR_LEADER_EPOCH, request, version=version)
 
     return {
         "this epoch": end(0),

@@ -8,7 +8,7 @@ from ottla._protocol.codec import encode_request, is_flexible
 from ottla._protocol.messages.api_versions import ApiVersionsRequest
 from ottla._protocol.messages.metadata import MetadataRequest, MetadataRequestTopic
 from ottla._protocol.versions import API_VERSIONS, ApiKey
-from tests.golden.lab import CLIENT_APIS, Answer, Lab, probe
+from tests.golden.lab import CLIENT_APIS, Lab, Observation, probe
 from tests.golden.wire import CLOSED
 from tests.kit.wire import ClosedByBroker
 
@@ -16,7 +16,7 @@ UNUSED_KEYS = [-1, 4, 5, 6, 7, 52, 53, 54, 56, 58, 59, 62, 63, 67, 70, 73, 82, 9
 """Keys that a broker's client listener does not serve: removed ones, the controllers' own, and unknown ones."""
 
 
-def raw(lab: Lab, data: bytes) -> Answer:
+def raw(lab: Lab, data: bytes) -> Observation:
     """Send raw bytes, and report only whether a response arrives, not its size."""
     with lab.connect() as connection:
         try:
@@ -24,7 +24,7 @@ def raw(lab: Lab, data: bytes) -> Answer:
             connection.receive_frame()
         except ClosedByBroker:
             return CLOSED
-    return "answered"
+    return "responded"
 
 
 def frame(key: int, version: int, body: bytes, *, flexible: bool = False, client_id: bytes | None = b"probe") -> bytes:
@@ -34,34 +34,34 @@ def frame(key: int, version: int, body: bytes, *, flexible: bool = False, client
 
 
 @probe(each=[-1, -2147483648, 104857601, 2147483647])
-def length_outside_the_limit(lab: Lab, length: int) -> Answer:
+def length_outside_the_limit(lab: Lab, length: int) -> Observation:
     return raw(lab, struct.pack(">i", length) + bytes(64))
 
 
 @probe(each=range(13))
-def frame_shorter_than_a_header(lab: Lab, size: int) -> Answer:
+def frame_shorter_than_a_header(lab: Lab, size: int) -> Observation:
     return raw(lab, struct.pack(">i", size) + struct.pack(">hhih", 18, 0, 1, 3)[:size].ljust(size, b"x"))
 
 
 @probe(each=UNUSED_KEYS)
-def key_that_is_not_served(lab: Lab, key: int) -> Answer:
+def key_that_is_not_served(lab: Lab, key: int) -> Observation:
     return raw(lab, frame(key, 0, bytes(32)))
 
 
 @probe(each=[api for api in CLIENT_APIS if api is not ApiKey.API_VERSIONS])
-def version_too_high(lab: Lab, api: ApiKey) -> Answer:
+def version_too_high(lab: Lab, api: ApiKey) -> Observation:
     version = API_VERSIONS[api][1] + 1
     return raw(lab, frame(api, version, bytes(64), flexible=True))
 
 
 @probe(each=[api for api in CLIENT_APIS if API_VERSIONS[api][0] > 0 or api is ApiKey.PRODUCE])
-def version_too_low(lab: Lab, api: ApiKey) -> Answer:
+def version_too_low(lab: Lab, api: ApiKey) -> Observation:
     version = 2 if api is ApiKey.PRODUCE else API_VERSIONS[api][0] - 1
     return raw(lab, frame(api, version, bytes(64)))
 
 
 @probe(each=[-1, 6, 99, 32767])
-def api_versions_of_an_unknown_version(lab: Lab, version: int) -> Answer:
+def api_versions_of_an_unknown_version(lab: Lab, version: int) -> Observation:
     """The response uses version 0, so that a newer client learns which version to use."""
     with lab.connect() as connection:
         connection.send_frame(connection.request_header(18, version, flexible=True) + b"\x02a\x02b\0")
@@ -73,10 +73,10 @@ def api_versions_of_an_unknown_version(lab: Lab, version: int) -> Answer:
 @probe(
     each=[("", "1"), ("a", ""), ("a b", "1"), ("-a", "1"), ("a-", "1"), ("a.b-c", "1.0-x"), ("a", "1_0"), ("é", "1")]
 )
-def client_software(lab: Lab, software: tuple[str, str]) -> Answer:
+def client_software(lab: Lab, software: tuple[str, str]) -> Observation:
     request = ApiVersionsRequest(client_software_name=software[0], client_software_version=software[1])
-    answer = lab.call(ApiKey.API_VERSIONS, request, version=3)
-    return {"error_code": answer.error_code, "keys": bool(answer.api_keys)}
+    response = lab.call(ApiKey.API_VERSIONS, request, version=3)
+    return {"error_code": response.error_code, "keys": bool(response.api_keys)}
 
 
 def sensible_body(lab: Lab, api: ApiKey, version: int) -> bytes | None:
@@ -91,7 +91,7 @@ def sensible_body(lab: Lab, api: ApiKey, version: int) -> bytes | None:
         api for api in CLIENT_APIS if api not in {ApiKey.API_VERSIONS, ApiKey.SASL_HANDSHAKE, ApiKey.SASL_AUTHENTICATE}
     ]
 )
-def body_cut_short(lab: Lab, api: ApiKey) -> Answer:
+def body_cut_short(lab: Lab, api: ApiKey) -> Observation:
     version = API_VERSIONS[api][1]
     body = sensible_body(lab, api, version)
     flexible = is_flexible(api, version)
@@ -102,38 +102,38 @@ def body_cut_short(lab: Lab, api: ApiKey) -> Answer:
 
 
 @probe(each=[0, 1, 4, 8, 9, 12, 13])
-def bytes_after_the_body(lab: Lab, version: int) -> Answer:
+def bytes_after_the_body(lab: Lab, version: int) -> Observation:
     body = encode_request(ApiKey.METADATA, version, MetadataRequest(topics=None if version else ()))
     return raw(lab, frame(ApiKey.METADATA, version, body + b"surplus", flexible=is_flexible(ApiKey.METADATA, version)))
 
 
 @probe(each=[2147483647, 1000000, -2, -2147483648])
-def array_longer_than_the_frame(lab: Lab, count: int) -> Answer:
+def array_longer_than_the_frame(lab: Lab, count: int) -> Observation:
     return raw(lab, frame(ApiKey.METADATA, 1, struct.pack(">i", count)))
 
 
 @probe(each=["ffffffff0f", "ffffffff07", "ffffffffff0f", "80808080808080808001", "8080808000"])
-def compact_array_longer_than_the_frame(lab: Lab, count: str) -> Answer:
+def compact_array_longer_than_the_frame(lab: Lab, count: str) -> Observation:
     return raw(lab, frame(ApiKey.METADATA, 9, bytes.fromhex(count), flexible=True))
 
 
 @probe(each=[-2, -32768, 32767, 30])
-def string_longer_than_the_frame(lab: Lab, length: int) -> Answer:
+def string_longer_than_the_frame(lab: Lab, length: int) -> Observation:
     return raw(lab, frame(ApiKey.METADATA, 1, struct.pack(">ih", 1, length) + b"topic"))
 
 
 @probe()
-def null_where_a_string_is_needed(lab: Lab) -> Answer:
+def null_where_a_string_is_needed(lab: Lab) -> Observation:
     return raw(lab, frame(ApiKey.METADATA, 1, struct.pack(">ih", 1, -1)))
 
 
 @probe()
-def null_array_where_one_is_needed(lab: Lab) -> Answer:
+def null_array_where_one_is_needed(lab: Lab) -> Observation:
     return raw(lab, frame(ApiKey.METADATA, 0, struct.pack(">i", -1)))
 
 
 @probe(each=["none", "empty", "long", "not utf-8", "length -2", "longer than the frame"])
-def client_ids(lab: Lab, kind: str) -> Answer:
+def client_ids(lab: Lab, kind: str) -> Observation:
     body = struct.pack(">i", 0)
     if kind == "length -2":
         return raw(lab, struct.pack(">ihhih", 14, 3, 1, 7, -2) + body)
@@ -144,7 +144,7 @@ def client_ids(lab: Lab, kind: str) -> Answer:
 
 
 @probe(each=["unknown tag", "tags out of order", "tag longer than the frame", "a million tags"])
-def tagged_fields_in_the_header(lab: Lab, kind: str) -> Answer:
+def tagged_fields_in_the_header(lab: Lab, kind: str) -> Observation:
     tags = {
         "unknown tag": b"\x01\x63\x03abc",
         "tags out of order": b"\x02\x05\x00\x04\x00",
@@ -157,7 +157,7 @@ def tagged_fields_in_the_header(lab: Lab, kind: str) -> Answer:
 
 
 @probe(each=["unknown tag", "tag longer than the frame", "same tag twice"])
-def tagged_fields_in_the_body(lab: Lab, kind: str) -> Answer:
+def tagged_fields_in_the_body(lab: Lab, kind: str) -> Observation:
     tags = {
         "unknown tag": b"\x01\x63\x03abc",
         "tag longer than the frame": b"\x01\x63\xff\xff\xff\xff\x07",
@@ -168,7 +168,7 @@ def tagged_fields_in_the_body(lab: Lab, kind: str) -> Answer:
 
 
 @probe()
-def pipelined_requests_are_answered_in_order(lab: Lab) -> Answer:
+def pipelined_responses_keep_their_order(lab: Lab) -> Observation:
     with lab.connect() as connection:
         versions = [1, 4, 9, 12]
         for version in versions:
@@ -179,7 +179,7 @@ def pipelined_requests_are_answered_in_order(lab: Lab) -> Answer:
 
 
 @probe()
-def request_in_single_bytes(lab: Lab) -> Answer:
+def request_in_single_bytes(lab: Lab) -> Observation:
     body = encode_request(ApiKey.METADATA, 1, MetadataRequest(topics=()))
     with lab.connect() as connection:
         for byte in frame(ApiKey.METADATA, 1, body):

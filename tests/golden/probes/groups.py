@@ -17,7 +17,7 @@ from ottla._protocol.messages.list_groups import ListGroupsRequest
 from ottla._protocol.messages.sync_group import SyncGroupRequest, SyncGroupRequestAssignment
 from ottla._protocol.versions import ApiKey
 from ottla.errors import ErrorCode
-from tests.golden.lab import Answer, Lab, probe, versions
+from tests.golden.lab import Lab, Observation, probe, versions
 from tests.golden.wire import newest
 
 
@@ -60,24 +60,24 @@ class Member:
     def finish(self) -> Any:
         assert self.waiting_for is not None
         api, version = self.waiting_for
-        answer = decode_response(api, version, self.connection.receive_body(flexible=is_flexible(api, version)))
+        response = decode_response(api, version, self.connection.receive_body(flexible=is_flexible(api, version)))
         if api is ApiKey.JOIN_GROUP:
-            self.member_id = answer.member_id or self.member_id
-            if answer.error_code is ErrorCode.NONE:
-                self.generation_id = answer.generation_id
-        return answer
+            self.member_id = response.member_id or self.member_id
+            if response.error_code is ErrorCode.NONE:
+                self.generation_id = response.generation_id
+        return response
 
     def start_join(self, *, version: int | None = None, **fields: Any) -> None:
         self.start(ApiKey.JOIN_GROUP, join_request(self.group, member_id=self.member_id, **fields), version=version)
 
-    def join(self, *, version: int | None = None, **fields: Any) -> Answer:
+    def join(self, *, version: int | None = None, **fields: Any) -> Observation:
         """Join, and rejoin with the assigned member id if the coordinator requires it."""
         self.start_join(version=version, **fields)
-        answer = self.finish()
-        if answer.error_code is ErrorCode.MEMBER_ID_REQUIRED:
+        response = self.finish()
+        if response.error_code is ErrorCode.MEMBER_ID_REQUIRED:
             self.start_join(version=version, **fields)
-            answer = self.finish()
-        return self.lab.plain(answer)
+            response = self.finish()
+        return self.lab.plain(response)
 
     def start_sync(self, *assigned: tuple[str, bytes], **fields: Any) -> None:
         assignments = tuple(SyncGroupRequestAssignment(member_id=name, assignment=data) for name, data in assigned)
@@ -89,33 +89,33 @@ class Member:
         )
         self.start(ApiKey.SYNC_GROUP, request)
 
-    def sync(self, *assigned: tuple[str, bytes], **fields: Any) -> Answer:
+    def sync(self, *assigned: tuple[str, bytes], **fields: Any) -> Observation:
         self.start_sync(*assigned, **fields)
         return self.lab.plain(self.finish())
 
-    def heartbeat(self, **fields: Any) -> Answer:
+    def heartbeat(self, **fields: Any) -> Observation:
         given = {"generation_id": self.generation_id, "member_id": self.member_id}
         self.start(ApiKey.HEARTBEAT, HeartbeatRequest(group_id=self.group, **(given | fields)))
         return self.lab.plain(self.finish())
 
-    def leave(self, *, version: int | None = None) -> Answer:
+    def leave(self, *, version: int | None = None) -> Observation:
         identity = MemberIdentity(member_id=self.member_id)
         request = LeaveGroupRequest(group_id=self.group, member_id=self.member_id, members=(identity,))
         self.start(ApiKey.LEAVE_GROUP, request, version=version)
         return self.lab.plain(self.finish())
 
-    def await_rebalance(self) -> Answer:
+    def await_rebalance(self) -> Observation:
         """Heartbeat until the group rebalances: another member's join is in flight on another connection."""
         for _ in range(500):
-            answer = self.heartbeat()
-            if answer:
-                return answer
+            response = self.heartbeat()
+            if response:
+                return response
             time.sleep(0.01)
-        return answer
+        return response
 
 
-def described(lab: Lab, group: str, *, version: int = 6) -> Answer:
-    return lab.ask(ApiKey.DESCRIBE_GROUPS, DescribeGroupsRequest(groups=(group,)), version=version)
+def described(lab: Lab, group: str, *, version: int = 6) -> Observation:
+    return lab.request(ApiKey.DESCRIBE_GROUPS, DescribeGroupsRequest(groups=(group,)), version=version)
 
 
 def stable(lab: Lab, stem: str, *topics: str) -> Member:
@@ -128,24 +128,28 @@ def stable(lab: Lab, stem: str, *topics: str) -> Member:
 
 
 @probe(each=versions(ApiKey.FIND_COORDINATOR))
-def find_coordinator(lab: Lab, version: int) -> Answer:
-    def find(*keys: str, kind: int = 0) -> Answer:
+def find_coordinator(lab: Lab, version: int) -> Observation:
+    def find(*keys: str, kind: int = 0) -> Observation:
         if version >= 4:
             request = FindCoordinatorRequest(coordinator_keys=keys, key_type=kind)
         else:
             request = FindCoordinatorRequest(key=keys[0], key_type=kind)
-        return lab.ask(ApiKey.FIND_COORDINATOR, request, version=version)
+        return lab.request(ApiKey.FIND_COORDINATOR, request, version=version)
 
-    told = {"group": find(lab.name("g")), "empty": find("")}
+    results = {"group": find(lab.name("g")), "empty": find("")}
     if version >= 1:
-        told |= {"unknown type": find("x", kind=9), "negative type": find("x", kind=-1)}
+        results |= {"unknown type": find("x", kind=9), "negative type": find("x", kind=-1)}
     if version >= 4:
-        told |= {"two": find(lab.name("g"), lab.name("h")), "twice": find(lab.name("g"), lab.name("g")), "none": find()}
-    return told
+        results |= {
+            "two": find(lab.name("g"), lab.name("h")),
+            "twice": find(lab.name("g"), lab.name("g")),
+            "none": find(),
+        }
+    return results
 
 
 @probe(each=versions(ApiKey.JOIN_GROUP))
-def join_alone(lab: Lab, version: int) -> Answer:
+def join_alone(lab: Lab, version: int) -> Observation:
     member = Member(lab, lab.name(f"alone-{version}"))
     member.start_join(version=version)
     first = lab.plain(member.finish())
@@ -173,54 +177,57 @@ JOINS: dict[str, dict[str, Any]] = {
 
 
 @probe(each=list(JOINS))
-def first_join(lab: Lab, kind: str) -> Answer:
+def first_join(lab: Lab, kind: str) -> Observation:
     group = lab.name("join-" + kind.replace(" ", "-"))
-    answer = lab.ask(ApiKey.JOIN_GROUP, join_request(group, **JOINS[kind]))
-    if "error_code" in answer:
-        return answer  # whether an empty group is visible immediately depends on timing
-    return [answer, described(lab, group)]
+    response = lab.request(ApiKey.JOIN_GROUP, join_request(group, **JOINS[kind]))
+    if "error_code" in response:
+        return response  # whether an empty group is visible immediately depends on timing
+    return [response, described(lab, group)]
 
 
 @probe()
-def life_of_a_group(lab: Lab) -> Answer:
+def life_of_a_group(lab: Lab) -> Observation:
     """Two members join and leave. Records every response."""
     group = lab.name("life")
     one, two = Member(lab, group, client_id="one"), Member(lab, group, client_id="two")
-    told = [["one joins", one.join(protocols=(RANGE, ROUND))]]
-    told += [["before the sync", described(lab, group)]]
-    told += [["heartbeat before the sync", one.heartbeat()]]
-    told += [["one syncs", one.sync((one.member_id, b"one-alone"))]]
-    told += [["stable", described(lab, group)]]
-    told += [["heartbeat", one.heartbeat()]]
-    told += [["syncs again", one.sync()]]
+    results = [["one joins", one.join(protocols=(RANGE, ROUND))]]
+    results += [["before the sync", described(lab, group)]]
+    results += [["heartbeat before the sync", one.heartbeat()]]
+    results += [["one syncs", one.sync((one.member_id, b"one-alone"))]]
+    results += [["stable", described(lab, group)]]
+    results += [["heartbeat", one.heartbeat()]]
+    results += [["syncs again", one.sync()]]
     two.start_join(protocols=(ROUND, RANGE))
     first = two.finish()
     two.start_join(protocols=(ROUND, RANGE))
-    told += [["two is given an id", lab.plain(first)]]
-    told += [["one hears of it", one.await_rebalance()]]
-    told += [["sync in between", one.sync((one.member_id, b"late"))]]
-    told += [["rebalancing", described(lab, group)]]
-    told += [["one joins again", one.join(protocols=(RANGE, ROUND))], ["two joined", lab.plain(two.finish())]]
+    results += [["two is given an id", lab.plain(first)]]
+    results += [["one hears of it", one.await_rebalance()]]
+    results += [["sync in between", one.sync((one.member_id, b"late"))]]
+    results += [["rebalancing", described(lab, group)]]
+    results += [["one joins again", one.join(protocols=(RANGE, ROUND))], ["two joined", lab.plain(two.finish())]]
     two.start_sync()
-    told += [["heartbeat before the leader's sync", one.heartbeat()]]
-    told += [["one syncs", one.sync((one.member_id, b"half-1"), (two.member_id, b"half-2"))]]
-    told += [["two synced", lab.plain(two.finish())], ["both", described(lab, group)]]
-    told += [["two joins unchanged", two.join(protocols=(ROUND, RANGE))]]
-    told += [["still stable", described(lab, group)]]
-    told += [["old generation", one.heartbeat(generation_id=1)], ["future generation", one.heartbeat(generation_id=9)]]
-    told += [["other member", one.heartbeat(member_id="nobody")], ["no member", one.heartbeat(member_id="")]]
-    told += [["sync, old generation", one.sync(generation_id=1)]]
-    told += [["sync, other protocol", one.sync(protocol_name="sticky")]]
-    told += [["sync, other type", one.sync(protocol_type="connect")]]
-    told += [["two leaves", two.leave()], ["one hears of it", one.await_rebalance()]]
-    told += [["one joins again", one.join()], ["one syncs", one.sync((one.member_id, b"all"))]]
-    told += [["one leaves", one.leave()], ["leaves twice", one.leave()], ["empty", described(lab, group)]]
-    told += [["heartbeat after leaving", one.heartbeat()]]
-    return told
+    results += [["heartbeat before the leader's sync", one.heartbeat()]]
+    results += [["one syncs", one.sync((one.member_id, b"half-1"), (two.member_id, b"half-2"))]]
+    results += [["two synced", lab.plain(two.finish())], ["both", described(lab, group)]]
+    results += [["two joins unchanged", two.join(protocols=(ROUND, RANGE))]]
+    results += [["still stable", described(lab, group)]]
+    results += [
+        ["old generation", one.heartbeat(generation_id=1)],
+        ["future generation", one.heartbeat(generation_id=9)],
+    ]
+    results += [["other member", one.heartbeat(member_id="nobody")], ["no member", one.heartbeat(member_id="")]]
+    results += [["sync, old generation", one.sync(generation_id=1)]]
+    results += [["sync, other protocol", one.sync(protocol_name="sticky")]]
+    results += [["sync, other type", one.sync(protocol_type="connect")]]
+    results += [["two leaves", two.leave()], ["one hears of it", one.await_rebalance()]]
+    results += [["one joins again", one.join()], ["one syncs", one.sync((one.member_id, b"all"))]]
+    results += [["one leaves", one.leave()], ["leaves twice", one.leave()], ["empty", described(lab, group)]]
+    results += [["heartbeat after leaving", one.heartbeat()]]
+    return results
 
 
 @probe()
-def join_with_what_the_others_lack(lab: Lab) -> Answer:
+def join_with_what_the_others_lack(lab: Lab) -> Observation:
     member = stable(lab, "protocols")
     other = Member(lab, member.group)
     sticky = JoinGroupRequestProtocol(name="sticky", metadata=subscription("some-topic"))
@@ -228,123 +235,127 @@ def join_with_what_the_others_lack(lab: Lab) -> Answer:
 
 
 @probe()
-def leader_joins_again(lab: Lab) -> Answer:
+def leader_joins_again(lab: Lab) -> Observation:
     """A leader's rejoin starts a rebalance even if nothing changed; a follower's does not."""
     member = stable(lab, "leader-again")
     return [member.join(), described(lab, member.group)]
 
 
 @probe()
-def static_member_comes_back(lab: Lab) -> Answer:
+def static_member_comes_back(lab: Lab) -> Observation:
     group = lab.name("static")
     first = Member(lab, group)
-    told = [first.join(group_instance_id="s1"), first.sync((first.member_id, b"all"), group_instance_id="s1")]
+    results = [first.join(group_instance_id="s1"), first.sync((first.member_id, b"all"), group_instance_id="s1")]
     second = Member(lab, group)
-    told += [["back", second.join(group_instance_id="s1"), first.member_id != second.member_id]]
-    told += [["state", described(lab, group)]]
-    told += [["old one's heartbeat", first.heartbeat(group_instance_id="s1")]]
-    told += [["old one's sync", first.sync(group_instance_id="s1")]]
-    told += [["old one without the instance", first.heartbeat()]]
-    told += [["new one's heartbeat", second.heartbeat(group_instance_id="s1")]]
-    told += [["sync", second.sync(group_instance_id="s1")]]
+    results += [["back", second.join(group_instance_id="s1"), first.member_id != second.member_id]]
+    results += [["state", described(lab, group)]]
+    results += [["old one's heartbeat", first.heartbeat(group_instance_id="s1")]]
+    results += [["old one's sync", first.sync(group_instance_id="s1")]]
+    results += [["old one without the instance", first.heartbeat()]]
+    results += [["new one's heartbeat", second.heartbeat(group_instance_id="s1")]]
+    results += [["sync", second.sync(group_instance_id="s1")]]
     other = JoinGroupRequestProtocol(name="range", metadata=subscription("other-topic"))
     third = Member(lab, group)
-    told += [["with another subscription", third.join(group_instance_id="s1", protocols=(other,))]]
-    told += [["state", described(lab, group)]]
-    return told
+    results += [["with another subscription", third.join(group_instance_id="s1", protocols=(other,))]]
+    results += [["state", described(lab, group)]]
+    return results
 
 
 @probe(each=versions(ApiKey.LEAVE_GROUP))
-def leave(lab: Lab, version: int) -> Answer:
+def leave(lab: Lab, version: int) -> Observation:
     member = stable(lab, f"leave-{version}")
 
-    def ask(*members: MemberIdentity, group: str = member.group) -> Answer:
+    def send(*members: MemberIdentity, group: str = member.group) -> Observation:
         single = members[0].member_id if members else ""
         request = LeaveGroupRequest(group_id=group, member_id=single, members=members)
-        return lab.ask(ApiKey.LEAVE_GROUP, request, version=version)
+        return lab.request(ApiKey.LEAVE_GROUP, request, version=version)
 
     stranger = MemberIdentity(member_id="nobody")
-    told = {"stranger": ask(stranger), "unknown group": ask(stranger, group=lab.name("no-group"))}
+    results = {"stranger": send(stranger), "unknown group": send(stranger, group=lab.name("no-group"))}
     if version >= 3:
-        told |= {
-            "no members": ask(),
-            "unknown instance": ask(MemberIdentity(group_instance_id="nobody")),
-            "wrong instance": ask(MemberIdentity(member_id=member.member_id, group_instance_id="nobody")),
-            "two": ask(stranger, MemberIdentity(member_id=member.member_id)),
+        results |= {
+            "no members": send(),
+            "unknown instance": send(MemberIdentity(group_instance_id="nobody")),
+            "wrong instance": send(MemberIdentity(member_id=member.member_id, group_instance_id="nobody")),
+            "two": send(stranger, MemberIdentity(member_id=member.member_id)),
         }
     else:
-        told |= {"member": ask(MemberIdentity(member_id=member.member_id))}
-    return told | {"state": described(lab, member.group)}
+        results |= {"member": send(MemberIdentity(member_id=member.member_id))}
+    return results | {"state": described(lab, member.group)}
 
 
 @probe()
-def leave_by_instance(lab: Lab) -> Answer:
+def leave_by_instance(lab: Lab) -> Observation:
     """Remove static members without their member ids, as an administrator does."""
     member = Member(lab, lab.name("leave-instance"))
     member.join(group_instance_id="s1")
     member.sync((member.member_id, b"all"), group_instance_id="s1")
     request = LeaveGroupRequest(group_id=member.group, members=(MemberIdentity(group_instance_id="s1"),))
-    return [lab.ask(ApiKey.LEAVE_GROUP, request), described(lab, member.group)]
+    return [lab.request(ApiKey.LEAVE_GROUP, request), described(lab, member.group)]
 
 
 @probe()
-def requests_of_nobody(lab: Lab) -> Answer:
+def requests_of_unknown_members(lab: Lab) -> Observation:
     """Requests to a group that does not exist, and with an empty group id."""
-    told = []
+    results = []
     for group in (lab.name("no-such-group"), ""):
         sync = SyncGroupRequest(
             group_id=group, generation_id=1, member_id="m", protocol_type="consumer", protocol_name="range"
         )
-        told += [
-            lab.ask(ApiKey.HEARTBEAT, HeartbeatRequest(group_id=group, generation_id=1, member_id="m")),
-            lab.ask(ApiKey.SYNC_GROUP, sync),
-            lab.ask(ApiKey.LEAVE_GROUP, LeaveGroupRequest(group_id=group, members=(MemberIdentity(member_id="m"),))),
+        results += [
+            lab.request(ApiKey.HEARTBEAT, HeartbeatRequest(group_id=group, generation_id=1, member_id="m")),
+            lab.request(ApiKey.SYNC_GROUP, sync),
+            lab.request(
+                ApiKey.LEAVE_GROUP, LeaveGroupRequest(group_id=group, members=(MemberIdentity(member_id="m"),))
+            ),
         ]
-    return told
+    return results
 
 
 @probe(each=versions(ApiKey.DESCRIBE_GROUPS))
-def describe_groups(lab: Lab, version: int) -> Answer:
+def describe_groups(lab: Lab, version: int) -> Observation:
     member = stable(lab, f"described-{version}")
-    told = {
+    results = {
         "stable": described(lab, member.group, version=version),
         "unknown": described(lab, lab.name("no-such-group"), version=version),
     }
     member.leave()
-    told["empty"] = described(lab, member.group, version=version)
+    results["empty"] = described(lab, member.group, version=version)
     if version >= 3:
         request = DescribeGroupsRequest(groups=(member.group,), include_authorized_operations=True)
-        told["operations"] = lab.ask(ApiKey.DESCRIBE_GROUPS, request, version=version)
-    return told
+        results["operations"] = lab.request(ApiKey.DESCRIBE_GROUPS, request, version=version)
+    return results
 
 
 @probe(each=versions(ApiKey.LIST_GROUPS))
-def list_groups(lab: Lab, version: int) -> Answer:
+def list_groups(lab: Lab, version: int) -> Observation:
     member = stable(lab, f"listed-{version}")
 
-    def own(**fields: Any) -> Answer:
-        answer = lab.call(ApiKey.LIST_GROUPS, ListGroupsRequest(**fields), version=version)
-        return [answer.error_code, [group for group in answer.groups if group.group_id == member.group]]
+    def own(**fields: Any) -> Observation:
+        response = lab.call(ApiKey.LIST_GROUPS, ListGroupsRequest(**fields), version=version)
+        return [response.error_code, [group for group in response.groups if group.group_id == member.group]]
 
-    told = {"all": own()}
+    results = {"all": own()}
     if version >= 4:
-        told |= {
+        results |= {
             f"state {state}": own(states_filter=(state,)) for state in ("Stable", "stable", "Empty", "nonsense", "")
         }
-        told |= {"states": own(states_filter=("Empty", "Stable"))}
+        results |= {"states": own(states_filter=("Empty", "Stable"))}
     if version >= 5:
-        told |= {f"type {kind}": own(types_filter=(kind,)) for kind in ("classic", "Classic", "consumer", "nonsense")}
+        results |= {
+            f"type {kind}": own(types_filter=(kind,)) for kind in ("classic", "Classic", "consumer", "nonsense")
+        }
     member.leave()
-    return told | {"after leaving": own()}
+    return results | {"after leaving": own()}
 
 
 @probe(each=versions(ApiKey.DELETE_GROUPS))
-def delete_groups(lab: Lab, version: int) -> Answer:
+def delete_groups(lab: Lab, version: int) -> Observation:
     member = stable(lab, f"deleted-{version}")
 
-    def delete(*groups: str) -> Answer:
-        return lab.ask(ApiKey.DELETE_GROUPS, DeleteGroupsRequest(groups_names=groups), version=version)
+    def delete(*groups: str) -> Observation:
+        return lab.request(ApiKey.DELETE_GROUPS, DeleteGroupsRequest(groups_names=groups), version=version)
 
-    told = [["in use", delete(member.group)], ["leaves", member.leave()]]
-    told += [["twice and unknown", delete(member.group, member.group, lab.name("no-such-group"))]]
-    return [*told, ["again", delete(member.group)], ["described", described(lab, member.group)]]
+    results = [["in use", delete(member.group)], ["leaves", member.leave()]]
+    results += [["twice and unknown", delete(member.group, member.group, lab.name("no-such-group"))]]
+    return [*results, ["again", delete(member.group)], ["described", described(lab, member.group)]]

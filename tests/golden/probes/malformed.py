@@ -7,7 +7,7 @@ from collections.abc import Callable
 
 from ottla._protocol.codec import encode_request, is_flexible
 from ottla._protocol.versions import ApiKey
-from tests.golden.lab import Answer, Lab, Probe, register_probe
+from tests.golden.lab import Lab, Observation, Probe, register_probe
 from tests.golden.odd import GoodRequest, good_requests
 from tests.golden.probes import (
     odd_cluster,
@@ -25,7 +25,7 @@ from tests.kit.wire import ClosedByBroker
 SOURCES = (odd_cluster, odd_commits, odd_groups, odd_logs, odd_members, odd_reassignments, odd_topics, odd_transactions)
 """Imported for the valid requests that they register."""
 
-DAMAGES: dict[str, Callable[[bytes], bytes]] = {
+CORRUPTIONS: dict[str, Callable[[bytes], bytes]] = {
     "last byte missing": lambda body: body[:-1],
     "second half missing": lambda body: body[: len(body) // 2],
     "nothing": lambda body: b"",
@@ -41,31 +41,31 @@ SILENT = {(ApiKey.PRODUCE, "all zeros")}
 """Skipped: acks=0 has no response."""
 
 
-def told(lab: Lab, api: ApiKey, version: int, body: bytes) -> Answer:
+def observe(lab: Lab, api: ApiKey, version: int, body: bytes) -> Observation:
     with lab.connect() as connection:
         try:
             connection.send_body(api, version, body)
             connection.receive_body(flexible=api is not ApiKey.API_VERSIONS and is_flexible(api, version))
         except ClosedByBroker:
             return CLOSED
-    return "answered"
+    return "responded"
 
 
 def register(good: GoodRequest) -> None:
     numbers = itertools.count()
     api, name = good.api, f"{good.api.name.lower()}{good.stem}"
 
-    def ask(lab: Lab) -> Answer:
-        found: dict[str, dict[str, Answer]] = {}
+    def send(lab: Lab) -> Observation:
+        found: dict[str, dict[str, Observation]] = {}
         for version in good.versions():
-            for what, damage in DAMAGES.items():
+            for what, corruption in CORRUPTIONS.items():
                 if (api, what) not in SILENT:
                     request = good.make(lab, lab.name(f"malformed-{name}-{next(numbers)}"))
-                    body = damage(encode_request(api, version, request))
-                    found.setdefault(what, {})[str(version)] = told(lab, api, version, body)
+                    body = corruption(encode_request(api, version, request))
+                    found.setdefault(what, {})[str(version)] = observe(lab, api, version, body)
         return found
 
-    register_probe(Probe("malformed", name, ask, None, is_by_version=True))
+    register_probe(Probe("malformed", name, send, None, is_by_version=True))
 
 
 for _good in good_requests:

@@ -16,54 +16,54 @@ from ottla._protocol.messages.describe_topic_partitions import (
 from ottla._protocol.messages.metadata import MetadataRequest, MetadataRequestTopic
 from ottla._protocol.versions import API_VERSIONS, ApiKey
 from ottla.errors import ErrorCode
-from tests.golden.lab import Answer, Lab, probe, versions
+from tests.golden.lab import Lab, Observation, probe, versions
 
 BAD_NAMES = ["", ".", "..", "a b", "ä", "a/b", "x" * 250, "__cluster_metadata"]
 
 
-def metadata(lab: Lab, *names: str, version: int, create: bool = False, **fields: Any) -> Answer:
+def metadata(lab: Lab, *names: str, version: int, create: bool = False, **fields: Any) -> Observation:
     topics = tuple(MetadataRequestTopic(name=name) for name in names)
     request = MetadataRequest(topics=topics, allow_auto_topic_creation=create, **fields)
-    return lab.ask(ApiKey.METADATA, request, version=version)
+    return lab.request(ApiKey.METADATA, request, version=version)
 
 
 @probe(each=versions(ApiKey.METADATA))
-def known_topic(lab: Lab, version: int) -> Answer:
+def known_topic(lab: Lab, version: int) -> Observation:
     return metadata(lab, lab.topic("known", partitions=2), version=version)
 
 
 @probe(each=versions(ApiKey.METADATA, least=4))
-def unknown_topic(lab: Lab, version: int) -> Answer:
+def unknown_topic(lab: Lab, version: int) -> Observation:
     return metadata(lab, lab.name("absent"), version=version)
 
 
 @probe(each=versions(ApiKey.METADATA))
-def all_or_none(lab: Lab, version: int) -> Answer:
+def all_or_none(lab: Lab, version: int) -> Observation:
     """Null requests all topics from version 1 on, and an empty list none. In version 0 an empty list requests all."""
     topic = lab.topic("known", partitions=2)
-    told = {}
+    results = {}
     for kind, topics in (("null", None), ("empty", ())):
         if topics is None and version == 0:
             continue
-        answer = lab.call(ApiKey.METADATA, MetadataRequest(topics=topics), version=version)
-        own = tuple(entry for entry in answer.topics if entry.name == topic)
-        told[kind] = {"own": own, "any": bool(answer.topics), "brokers": len(answer.brokers)}
-    return told
+        response = lab.call(ApiKey.METADATA, MetadataRequest(topics=topics), version=version)
+        own = tuple(entry for entry in response.topics if entry.name == topic)
+        results[kind] = {"own": own, "any": bool(response.topics), "brokers": len(response.brokers)}
+    return results
 
 
 @probe(each=BAD_NAMES)
-def illegal_name(lab: Lab, name: str) -> Answer:
+def illegal_name(lab: Lab, name: str) -> Observation:
     return [metadata(lab, name, version=version, create=create) for version in (1, 12) for create in (False, True)]
 
 
 @probe()
-def several_topics(lab: Lab) -> Answer:
+def several_topics(lab: Lab) -> Observation:
     topic = lab.topic("known", partitions=2)
     return [metadata(lab, topic, lab.name("absent"), topic, version=12), metadata(lab, "a b", topic, version=12)]
 
 
 @probe(each=[10, 11, 12, 13])
-def by_id(lab: Lab, version: int) -> Answer:
+def by_id(lab: Lab, version: int) -> Observation:
     topic = lab.topic("known", partitions=2)
     unknown = uuid.UUID(int=0x55 << 64)
     entries = {
@@ -74,28 +74,28 @@ def by_id(lab: Lab, version: int) -> Answer:
     }
     if version < 12:  # these versions require a topic name, and reject a topic id
         entries = {"name and id": MetadataRequestTopic(name=topic, topic_id=lab.topic_id(topic))}
-    told = {}
+    results = {}
     for kind, entry in entries.items():
         request = MetadataRequest(topics=(entry,), allow_auto_topic_creation=False)
-        told[kind] = lab.ask(ApiKey.METADATA, request, version=version)
-    return told
+        results[kind] = lab.request(ApiKey.METADATA, request, version=version)
+    return results
 
 
 @probe(each=[8, 10, 11, 12])
-def authorized_operations(lab: Lab, version: int) -> Answer:
+def authorized_operations(lab: Lab, version: int) -> Observation:
     topic = lab.topic("known", partitions=2)
     cluster = {"include_cluster_authorized_operations": True} if version <= 10 else {}
     return metadata(lab, topic, version=version, include_topic_authorized_operations=True, **cluster)
 
 
 @probe(each=[0, 1, 3, 4, 9, 12])
-def auto_creation(lab: Lab, version: int) -> Answer:
+def auto_creation(lab: Lab, version: int) -> Observation:
     """The first response may precede the topic's creation; a later one includes it."""
     name = lab.name(f"auto-{version}")
     for _ in range(200):
         request = MetadataRequest(topics=(MetadataRequestTopic(name=name),), allow_auto_topic_creation=True)
-        answer = lab.call(ApiKey.METADATA, request, version=version)
-        topic = answer.topics[0]
+        response = lab.call(ApiKey.METADATA, request, version=version)
+        topic = response.topics[0]
         if topic.error_code is ErrorCode.NONE:
             return topic
         assert topic.error_code in {ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, ErrorCode.LEADER_NOT_AVAILABLE}
@@ -104,21 +104,21 @@ def auto_creation(lab: Lab, version: int) -> Answer:
 
 
 @probe()
-def internal_topic(lab: Lab) -> Answer:
+def internal_topic(lab: Lab) -> Observation:
     return metadata(lab, "__consumer_offsets", version=12)["topics"][0]["is_internal"]
 
 
-def describe(lab: Lab, *names: str, limit: int = 2000, cursor: tuple[str, int] | None = None) -> Answer:
+def describe(lab: Lab, *names: str, limit: int = 2000, cursor: tuple[str, int] | None = None) -> Observation:
     request = DescribeTopicPartitionsRequest(
         topics=tuple(TopicRequest(name=name) for name in names),
         response_partition_limit=limit,
         cursor=cursor and DescribeTopicPartitionsRequestCursor(topic_name=cursor[0], partition_index=cursor[1]),
     )
-    return lab.ask(ApiKey.DESCRIBE_TOPIC_PARTITIONS, request)
+    return lab.request(ApiKey.DESCRIBE_TOPIC_PARTITIONS, request)
 
 
 @probe()
-def describe_topic_partitions(lab: Lab) -> Answer:
+def describe_topic_partitions(lab: Lab) -> Observation:
     one, two = lab.topic("page-1", partitions=3), lab.topic("page-2", partitions=3)
     return {
         "both": describe(lab, two, one),
@@ -141,47 +141,47 @@ def describe_topic_partitions(lab: Lab) -> Answer:
 
 
 @probe(each=versions(ApiKey.DESCRIBE_CLUSTER))
-def describe_cluster(lab: Lab, version: int) -> Answer:
-    def ask(**fields: Any) -> Answer:
-        return lab.ask(ApiKey.DESCRIBE_CLUSTER, DescribeClusterRequest(**fields), version=version)
+def describe_cluster(lab: Lab, version: int) -> Observation:
+    def send(**fields: Any) -> Observation:
+        return lab.request(ApiKey.DESCRIBE_CLUSTER, DescribeClusterRequest(**fields), version=version)
 
-    told = {"plain": ask(), "operations": ask(include_cluster_authorized_operations=True)}
+    results = {"plain": send(), "operations": send(include_cluster_authorized_operations=True)}
     if version >= 1:
-        told |= {f"endpoint type {kind}": ask(endpoint_type=kind) for kind in (0, 2, 3, -1)}
+        results |= {f"endpoint type {kind}": send(endpoint_type=kind) for kind in (0, 2, 3, -1)}
     if version >= 2:
-        told |= {"fenced too": ask(include_fenced_brokers=True)}
-    return told
+        results |= {"fenced too": send(include_fenced_brokers=True)}
+    return results
 
 
 @probe(each=versions(ApiKey.API_VERSIONS))
-def api_versions(lab: Lab, version: int) -> Answer:
+def api_versions(lab: Lab, version: int) -> Observation:
     """List the APIs whose version range differs from Kafka's. Missing APIs appear in the table of APIs."""
     request = ApiVersionsRequest(client_software_name="a", client_software_version="1")
-    answer = lab.call(ApiKey.API_VERSIONS, request, version=version)
-    ranges = {ApiKey(entry.api_key): (entry.min_version, entry.max_version) for entry in answer.api_keys}
+    response = lab.call(ApiKey.API_VERSIONS, request, version=version)
+    ranges = {ApiKey(entry.api_key): (entry.min_version, entry.max_version) for entry in response.api_keys}
     return {api.name: found for api, found in ranges.items() if found != API_VERSIONS[api]}
 
 
 @probe()
-def whom_a_client_means_to_reach(lab: Lab) -> Answer:
+def whom_a_client_means_to_reach(lab: Lab) -> Observation:
     """From version 5, ApiVersions may name the cluster and node that the client learned from Metadata."""
-    told = lab.call(ApiKey.METADATA, MetadataRequest(topics=()))
-    cluster_id, node_id = told.cluster_id, told.brokers[0].node_id
+    results = lab.call(ApiKey.METADATA, MetadataRequest(topics=()))
+    cluster_id, node_id = results.cluster_id, results.brokers[0].node_id
 
-    def ask(cluster_id: str | None, node_id: int, software: str = "a") -> Answer:
+    def send(cluster_id: str | None, node_id: int, software: str = "a") -> Observation:
         request = ApiVersionsRequest(
             client_software_name=software, client_software_version="1", cluster_id=cluster_id, node_id=node_id
         )
-        answer = lab.call(ApiKey.API_VERSIONS, request, version=5)
-        return [answer.error_code, bool(answer.api_keys), bool(answer.supported_features)]
+        response = lab.call(ApiKey.API_VERSIONS, request, version=5)
+        return [response.error_code, bool(response.api_keys), bool(response.supported_features)]
 
     return {
-        "nobody": ask(None, -1),
-        "this one": ask(cluster_id, node_id),
-        "another node": ask(cluster_id, node_id + 1),
-        "another cluster": ask("another", node_id),
-        "an empty cluster": ask("", node_id),
-        "a cluster alone": ask(cluster_id, -1),
-        "a node alone": ask(None, node_id),
-        "an odd client": ask("another", node_id, software="a b"),
+        "nobody": send(None, -1),
+        "this one": send(cluster_id, node_id),
+        "another node": send(cluster_id, node_id + 1),
+        "another cluster": send("another", node_id),
+        "an empty cluster": send("", node_id),
+        "a cluster alone": send(cluster_id, -1),
+        "a node alone": send(None, node_id),
+        "an odd client": send("another", node_id, software="a b"),
     }

@@ -32,15 +32,15 @@ from ottla._protocol.messages.list_partition_reassignments import (
 from ottla._protocol.messages.renew_delegation_token import RenewDelegationTokenRequest
 from ottla._protocol.messages.update_features import FeatureUpdateKey, UpdateFeaturesRequest
 from ottla._protocol.versions import ApiKey
-from tests.golden.lab import Answer, Lab, probe, versions
+from tests.golden.lab import Lab, Observation, probe, versions
 from tests.golden.odd import SOON, odd
 from tests.golden.wire import CLOSED
 
 TOPIC_RESOURCE, LITERAL, READ, ALLOW = 2, 3, 3, 3
 
 
-def reduced_api_versions(_lab: Lab, answer: Answer) -> Answer:
-    return answer if answer == CLOSED else answer.get("error_code", "NONE")
+def reduced_api_versions(_lab: Lab, response: Observation) -> Observation:
+    return response if response == CLOSED else response.get("error_code", "NONE")
 
 
 @odd(ApiKey.API_VERSIONS, reduce=reduced_api_versions)
@@ -142,15 +142,15 @@ def elections(lab: Lab, _name: str) -> Any:
 
 
 @probe(each=versions(ApiKey.ELECT_LEADERS))
-def elections_of_one_topic_in_two_entries(lab: Lab, version: int) -> Answer:
+def elections_of_one_topic_in_two_entries(lab: Lab, version: int) -> Observation:
     topic = lab.topic("odd-elected", partitions=2)
 
-    def ask(*partitions: tuple[int, ...]) -> Answer:
+    def send(*partitions: tuple[int, ...]) -> Observation:
         wanted = tuple(TopicPartitions(topic=topic, partitions=indexes) for indexes in partitions)
         request = ElectLeadersRequest(topic_partitions=wanted, timeout_ms=5000)
-        return lab.ask(ApiKey.ELECT_LEADERS, request, version=version)
+        return lab.request(ApiKey.ELECT_LEADERS, request, version=version)
 
-    return [ask((0,), (1,)), ask((0,), (0,)), ask((0,), ()), ask((1, 7, 1))]
+    return [send((0,), (1,)), send((0,), (0,)), send((0,), ()), send((1, 7, 1))]
 
 
 @odd(ApiKey.LIST_PARTITION_REASSIGNMENTS)
@@ -173,17 +173,17 @@ def features_validated(_lab: Lab, _name: str) -> Any:
     return UpdateFeaturesRequest(feature_updates=(update,), timeout_ms=5000, validate_only=True)
 
 
-def reduced_quorum(_lab: Lab, answer: Answer) -> Answer:
+def reduced_quorum(_lab: Lab, response: Observation) -> Observation:
     """Epochs and offsets of the metadata log are cluster-specific."""
-    for topic in answer.get("topics", ()):
+    for topic in response.get("topics", ()):
         for entry in topic.get("partitions", ()):
             for key in ("leader_epoch", "high_watermark"):
                 entry.pop(key, None)
             for replica in (*entry.get("current_voters", ()), *entry.get("observers", ())):
                 replica.pop("log_end_offset", None)
                 replica.pop("replica_directory_id", None)
-    answer.pop("nodes", None)
-    return answer
+    response.pop("nodes", None)
+    return response
 
 
 @odd(ApiKey.DESCRIBE_QUORUM, reduce=reduced_quorum)
@@ -201,14 +201,14 @@ def log_dirs(lab: Lab, _name: str) -> Any:
 
 
 @probe(each=versions(ApiKey.DESCRIBE_LOG_DIRS))
-def log_dirs_of_one_topic_in_two_entries(lab: Lab, version: int) -> Answer:
+def log_dirs_of_one_topic_in_two_entries(lab: Lab, version: int) -> Observation:
     topic = lab.topic("odd-sized", partitions=2)
 
-    def ask(*partitions: tuple[int, ...]) -> Answer:
+    def send(*partitions: tuple[int, ...]) -> Observation:
         wanted = tuple(DescribableLogDirTopic(topic=topic, partitions=indexes) for indexes in partitions)
-        return lab.ask(ApiKey.DESCRIBE_LOG_DIRS, DescribeLogDirsRequest(topics=wanted), version=version)
+        return lab.request(ApiKey.DESCRIBE_LOG_DIRS, DescribeLogDirsRequest(topics=wanted), version=version)
 
-    return [ask((0,), (1,)), ask((1,), (0, 1)), ask((0,), ()), ask((1, 7, 1))]
+    return [send((0,), (1,)), send((1,), (0, 1)), send((0,), ()), send((1, 7, 1))]
 
 
 @odd(ApiKey.INIT_PRODUCER_ID, stem="-idempotent", leave_out=["transactional_id illegal", "transactional_id long"])

@@ -28,7 +28,7 @@ from ottla._protocol.messages.txn_offset_commit import (
 )
 from ottla._protocol.versions import ApiKey
 from ottla.errors import ErrorCode
-from tests.golden.lab import Answer, Lab, probe, versions
+from tests.golden.lab import Lab, Observation, probe, versions
 from tests.golden.odd import UNKNOWN_ID, odd
 from tests.golden.probes.commits import commit
 from tests.golden.probes.groups import stable
@@ -68,11 +68,11 @@ def commit_of_a_member(lab: Lab, name: str) -> Any:
 
 
 @probe(each=versions(ApiKey.OFFSET_COMMIT))
-def commits_of_several_entries(lab: Lab, version: int) -> Answer:
+def commits_of_several_entries(lab: Lab, version: int) -> Observation:
     name, other = committed_topic(lab), lab.topic("odd-committed-too")
     group = lab.name(f"odd-several-{version}")
 
-    def ask(*entries: tuple[str | None, tuple[int, ...]], **fields: Any) -> Answer:
+    def send(*entries: tuple[str | None, tuple[int, ...]], **fields: Any) -> Observation:
         topics = tuple(
             OffsetCommitRequestTopic(
                 name=topic or "a b",
@@ -84,20 +84,20 @@ def commits_of_several_entries(lab: Lab, version: int) -> Answer:
             for topic, partitions in entries
         )
         request = OffsetCommitRequest(group_id=group, topics=topics, **fields)
-        return lab.ask(ApiKey.OFFSET_COMMIT, request, version=version)
+        return lab.request(ApiKey.OFFSET_COMMIT, request, version=version)
 
-    told = {
-        "two entries": ask((name, (0,)), (name, (1,))),
-        "repeated": ask((name, (0, 0)), (name, (0,))),
-        "with an unknown partition": ask((name, (0, 7, 1)), (other, (0,))),
-        "with unknown topics": ask((lab.name("absent"), (0, 1)), (name, (0,)), (None, (0,))),
-        "some empty": ask((name, ()), (other, (0,)), (lab.name("absent"), ())),
-        "only unknown, of a stranger": ask((lab.name("absent"), (0,)), member_id="nobody"),
-        "unknown too, of a stranger": ask((lab.name("absent"), (0,)), (name, (0,)), member_id="nobody"),
+    results = {
+        "two entries": send((name, (0,)), (name, (1,))),
+        "repeated": send((name, (0, 0)), (name, (0,))),
+        "with an unknown partition": send((name, (0, 7, 1)), (other, (0,))),
+        "with unknown topics": send((lab.name("absent"), (0, 1)), (name, (0,)), (None, (0,))),
+        "some empty": send((name, ()), (other, (0,)), (lab.name("absent"), ())),
+        "only unknown, of a stranger": send((lab.name("absent"), (0,)), member_id="nobody"),
+        "unknown too, of a stranger": send((lab.name("absent"), (0,)), (name, (0,)), member_id="nobody"),
     }
     if version >= 7:
-        told["instance"] = ask((name, (0,)), group_instance_id="i")
-    return told
+        results["instance"] = send((name, (0,)), group_instance_id="i")
+    return results
 
 
 @odd(ApiKey.OFFSET_FETCH, most=7)
@@ -116,15 +116,15 @@ def fetched_offsets_of_groups(lab: Lab, name: str) -> Any:
 
 
 @probe(each=versions(ApiKey.OFFSET_FETCH, least=1))
-def fetches_of_several_entries(lab: Lab, version: int) -> Answer:
+def fetches_of_several_entries(lab: Lab, version: int) -> Observation:
     topic = committed_topic(lab)
     group = lab.name(f"odd-fetches-{version}")
     commit(lab, group, topic, 5, 6)
 
-    def ask(*entries: tuple[str, tuple[int, ...]], of: str = group) -> Answer:
+    def send(*entries: tuple[str, tuple[int, ...]], of: str = group) -> Observation:
         if version < 8:
             topics = tuple(OffsetFetchRequestTopic(name=name, partition_indexes=p) for name, p in entries)
-            return lab.ask(ApiKey.OFFSET_FETCH, OffsetFetchRequest(group_id=of, topics=topics), version=version)
+            return lab.request(ApiKey.OFFSET_FETCH, OffsetFetchRequest(group_id=of, topics=topics), version=version)
         wanted = tuple(
             OffsetFetchRequestTopics(
                 name=name, topic_id=lab.topic_id(name) if name == topic else UNKNOWN_ID, partition_indexes=p
@@ -132,13 +132,13 @@ def fetches_of_several_entries(lab: Lab, version: int) -> Answer:
             for name, p in entries
         )
         groups = (OffsetFetchRequestGroup(group_id=of, topics=wanted),)
-        return lab.ask(ApiKey.OFFSET_FETCH, OffsetFetchRequest(groups=groups), version=version)
+        return lab.request(ApiKey.OFFSET_FETCH, OffsetFetchRequest(groups=groups), version=version)
 
     return [
-        ask((topic, (0,)), (topic, (1,))),
-        ask((topic, (0, 0, 9, -1)), (topic, ())),
-        ask(("a b", (0,)), (lab.name("absent"), (0, 1)), (topic, (1,))),
-        ask((topic, (0,)), (topic, ()), of=lab.name("no-such-group")),
+        send((topic, (0,)), (topic, (1,))),
+        send((topic, (0, 0, 9, -1)), (topic, ())),
+        send(("a b", (0,)), (lab.name("absent"), (0, 1)), (topic, (1,))),
+        send((topic, (0,)), (topic, ()), of=lab.name("no-such-group")),
     ]
 
 
@@ -151,29 +151,29 @@ def deleted_offsets(lab: Lab, name: str) -> Any:
 
 
 @probe()
-def deleted_offsets_of_several_entries(lab: Lab) -> Answer:
+def deleted_offsets_of_several_entries(lab: Lab) -> Observation:
     topic = committed_topic(lab)
     group = lab.name("odd-deletes")
     commit(lab, group, topic, 5, 6)
 
-    def ask(*entries: tuple[str, tuple[int, ...]], of: str = group) -> Answer:
+    def send(*entries: tuple[str, tuple[int, ...]], of: str = group) -> Observation:
         topics = tuple(
             OffsetDeleteRequestTopic(
                 name=name, partitions=tuple(OffsetDeleteRequestPartition(partition_index=i) for i in partitions)
             )
             for name, partitions in entries
         )
-        return lab.ask(ApiKey.OFFSET_DELETE, OffsetDeleteRequest(group_id=of, topics=topics))
+        return lab.request(ApiKey.OFFSET_DELETE, OffsetDeleteRequest(group_id=of, topics=topics))
 
     return [
-        ask((topic, (0,)), (topic, (1,))),
-        ask((topic, (0, 0, 9, -1)), (topic, ())),
-        ask(("a b", (0,)), (lab.name("absent"), (0, 1)), (topic, (1,)), ("", (0,))),
-        ask(("a b", (0,)), of=lab.name("no-such-group")),
-        ask((topic, (0,)), of=""),
-        ask((lab.name("absent"), ()), (topic, (1,)), (lab.name("absent"), ())),
-        ask(of=lab.name("no-such-group")),
-        ask(),
+        send((topic, (0,)), (topic, (1,))),
+        send((topic, (0, 0, 9, -1)), (topic, ())),
+        send(("a b", (0,)), (lab.name("absent"), (0, 1)), (topic, (1,)), ("", (0,))),
+        send(("a b", (0,)), of=lab.name("no-such-group")),
+        send((topic, (0,)), of=""),
+        send((lab.name("absent"), ()), (topic, (1,)), (lab.name("absent"), ())),
+        send(of=lab.name("no-such-group")),
+        send(),
     ]
 
 
@@ -221,11 +221,11 @@ def transactional_commit_of_a_member(lab: Lab, name: str) -> Any:
 
 
 @probe(each=versions(ApiKey.TXN_OFFSET_COMMIT))
-def transactional_commits_of_several_entries(lab: Lab, version: int) -> Answer:
+def transactional_commits_of_several_entries(lab: Lab, version: int) -> Observation:
     """Each is rejected as a whole: the producer has no transaction, or is unknown."""
     topic, absent = committed_topic(lab), lab.name("absent")
 
-    def ask(*entries: tuple[str, tuple[int, ...]]) -> Answer:
+    def send(*entries: tuple[str, tuple[int, ...]]) -> Observation:
         topics = tuple(
             TxnOffsetCommitRequestTopic(
                 name=name,
@@ -240,11 +240,11 @@ def transactional_commits_of_several_entries(lab: Lab, version: int) -> Answer:
         request = TxnOffsetCommitRequest(
             transactional_id=name, group_id=name, producer_id=987_654_321, producer_epoch=0, topics=topics
         )
-        return lab.ask(ApiKey.TXN_OFFSET_COMMIT, request, version=version)
+        return lab.request(ApiKey.TXN_OFFSET_COMMIT, request, version=version)
 
     return [
-        ask((topic, (0,)), (topic, (1,)), (topic, ())),
-        ask((topic, (0, 9)), (topic, (1, 1)), (absent, (0,))),
-        ask((absent, ()), (absent, (0,)), ("a b", ())),
-        ask((absent, ()), (topic, (0,)), (topic, ()), (topic, (0,))),
+        send((topic, (0,)), (topic, (1,)), (topic, ())),
+        send((topic, (0, 9)), (topic, (1, 1)), (absent, (0,))),
+        send((absent, ()), (absent, (0,)), ("a b", ())),
+        send((absent, ()), (topic, (0,)), (topic, ()), (topic, (0,))),
     ]

@@ -15,11 +15,11 @@ from ottla._protocol.messages.leave_group import LeaveGroupRequest, MemberIdenti
 from ottla._protocol.messages.list_groups import ListGroupsRequest
 from ottla._protocol.messages.sync_group import SyncGroupRequest, SyncGroupRequestAssignment
 from ottla._protocol.versions import ApiKey
-from tests.golden.lab import Answer, Lab, probe
+from tests.golden.lab import Lab, Observation, probe
 from tests.golden.odd import odd
 from tests.golden.probes.groups import RANGE, Member, described, join_request, stable, subscription
 
-UNANSWERED = ["protocols twice"]
+NO_RESPONSE = ["protocols twice"]
 """Kafka does not respond to these, or responds with UNKNOWN_SERVER_ERROR."""
 
 
@@ -37,17 +37,17 @@ def coordinators(_lab: Lab, name: str) -> Any:
     return FindCoordinatorRequest(coordinator_keys=(name,))
 
 
-@odd(ApiKey.JOIN_GROUP, leave_out=UNANSWERED)
+@odd(ApiKey.JOIN_GROUP, leave_out=NO_RESPONSE)
 def first_join(_lab: Lab, name: str) -> Any:
     return structs.replace(join_request(name), reason="because")
 
 
-@odd(ApiKey.JOIN_GROUP, stem="-static", least=5, leave_out=UNANSWERED)
+@odd(ApiKey.JOIN_GROUP, stem="-static", least=5, leave_out=NO_RESPONSE)
 def first_join_of_a_static_member(_lab: Lab, name: str) -> Any:
     return join_request(name, group_instance_id="one")
 
 
-@odd(ApiKey.JOIN_GROUP, stem="-again", least=5, leave_out=UNANSWERED)
+@odd(ApiKey.JOIN_GROUP, stem="-again", least=5, leave_out=NO_RESPONSE)
 def join_of_the_leader(lab: Lab, name: str) -> Any:
     member = stable(lab, stem_of(lab, name))
     return join_request(name, member_id=member.member_id, protocols=(RANGE,))
@@ -122,11 +122,11 @@ def deletion(lab: Lab, name: str) -> Any:
     return DeleteGroupsRequest(groups_names=(name,))
 
 
-def how_many(_lab: Lab, answer: Answer) -> Answer:
+def how_many(_lab: Lab, response: Observation) -> Observation:
     """Reduce the response, which lists all groups of the cluster."""
-    if isinstance(answer, dict) and answer.get("groups"):
-        answer["groups"] = "some"
-    return answer
+    if isinstance(response, dict) and response.get("groups"):
+        response["groups"] = "some"
+    return response
 
 
 @odd(ApiKey.LIST_GROUPS, reduce=how_many)
@@ -136,22 +136,22 @@ def listing(lab: Lab, name: str) -> Any:
 
 
 @probe()
-def static_members_in_disagreement(lab: Lab) -> Answer:
+def static_members_in_disagreement(lab: Lab) -> Observation:
     """Requests that name an instance with another's member id, or none."""
     group = lab.name("odd-static")
     member = Member(lab, group)
     member.join(group_instance_id="s1")
     member.sync((member.member_id, b"all"), group_instance_id="s1")
 
-    def identity(member_id: str, instance: str | None) -> Answer:
+    def identity(member_id: str, instance: str | None) -> Observation:
         """Heartbeat, sync, join and leave with this member id and instance id."""
         fields: dict[str, Any] = {"member_id": member_id, "group_instance_id": instance}
         leaving = LeaveGroupRequest(group_id=group, members=(MemberIdentity(**fields),))
         return [
             member.heartbeat(**fields),
             member.sync(**fields),
-            lab.ask(ApiKey.JOIN_GROUP, join_request(group, **fields)).get("error_code"),
-            lab.ask(ApiKey.LEAVE_GROUP, leaving),
+            lab.request(ApiKey.JOIN_GROUP, join_request(group, **fields)).get("error_code"),
+            lab.request(ApiKey.LEAVE_GROUP, leaving),
         ]
 
     return {
@@ -165,9 +165,9 @@ def static_members_in_disagreement(lab: Lab) -> Answer:
 
 
 @probe()
-def odd_subscriptions(lab: Lab) -> Answer:
+def odd_subscriptions(lab: Lab) -> Observation:
     """Consumer metadata that is not a subscription. (Kafka never responds to some of it.)"""
-    told = {}
+    results = {}
     for what, metadata in {
         "nothing": b"",
         "half": subscription("t")[:3],
@@ -177,10 +177,10 @@ def odd_subscriptions(lab: Lab) -> Answer:
         group = lab.name(f"odd-subscription-{what.replace(' ', '-')}")
         member = Member(lab, group)
         protocol = JoinGroupRequestProtocol(name="range", metadata=metadata)
-        told[what] = [
+        results[what] = [
             member.join(protocols=(protocol,)).get("error_code"),
             member.sync((member.member_id, metadata)),
             described(lab, group),
             member.leave(),
         ]
-    return told
+    return results

@@ -16,32 +16,32 @@ from ottla._protocol.messages.offset_for_leader_epoch import (
 from ottla._protocol.messages.produce import PartitionProduceData, ProduceRequest, TopicProduceData
 from ottla._protocol.versions import ApiKey
 from tests.golden.batch import Batch
-from tests.golden.lab import Answer, Lab, probe, versions
+from tests.golden.lab import Lab, Observation, probe, versions
 from tests.golden.odd import odd
 from tests.golden.probes.fetch import at, fetch, filled
 
 BATCH = Batch().encode()
-UNANSWERED = ["acks 0", "topic_data / partition_data / records null"]
+NO_RESPONSE = ["acks 0", "topic_data / partition_data / records null"]
 """Kafka does not respond to these. In the second case a client waits forever."""
 
 
-def without_offsets(_lab: Lab, answer: Answer) -> Answer:
+def without_offsets(_lab: Lab, response: Observation) -> Observation:
     """Drop the offsets, which grow with each probe."""
-    for topic in answer.get("responses", ()) if isinstance(answer, dict) else ():
+    for topic in response.get("responses", ()) if isinstance(response, dict) else ():
         for partition in topic.get("partition_responses", ()):
             if "error_code" not in partition:
                 partition.pop("base_offset", None)
-    return answer
+    return response
 
 
-@odd(ApiKey.PRODUCE, least=3, most=12, reduce=without_offsets, leave_out=UNANSWERED)
+@odd(ApiKey.PRODUCE, least=3, most=12, reduce=without_offsets, leave_out=NO_RESPONSE)
 def produced(lab: Lab, _name: str) -> Any:
     data = PartitionProduceData(index=0, records=BATCH)
     topic = TopicProduceData(name=lab.topic("odd-produced", partitions=2), partition_data=(data,))
     return ProduceRequest(acks=1, timeout_ms=5000, topic_data=(topic,))
 
 
-@odd(ApiKey.PRODUCE, stem="-by-id", least=13, reduce=without_offsets, leave_out=UNANSWERED)
+@odd(ApiKey.PRODUCE, stem="-by-id", least=13, reduce=without_offsets, leave_out=NO_RESPONSE)
 def produced_by_id(lab: Lab, _name: str) -> Any:
     data = PartitionProduceData(index=0, records=BATCH)
     topic_id = lab.topic_id(lab.topic("odd-produced", partitions=2))
@@ -50,11 +50,11 @@ def produced_by_id(lab: Lab, _name: str) -> Any:
     )
 
 
-def without_session(_lab: Lab, answer: Answer) -> Answer:
+def without_session(_lab: Lab, response: Observation) -> Observation:
     """Drop the session id, which is random."""
-    if isinstance(answer, dict) and "session_id" in answer:
-        answer["session_id"] = "<session>"
-    return answer
+    if isinstance(response, dict) and "session_id" in response:
+        response["session_id"] = "<session>"
+    return response
 
 
 @odd(ApiKey.FETCH, most=12, reduce=without_session, leave_out=["max_wait_ms greatest"])
@@ -80,7 +80,7 @@ def fetched_by_id(lab: Lab, _name: str) -> Any:
 
 
 @probe(each=[0, 4, 9, 100, -1])
-def negative_limit_of_a_partition(lab: Lab, offset: int) -> Answer:
+def negative_limit_of_a_partition(lab: Lab, offset: int) -> Observation:
     """The limit is checked last, and only if there is something to read."""
     topic = filled(lab, "odd-filled")
     found = [{}, {"current_leader_epoch": 3}, {"last_fetched_epoch": 0}, {"last_fetched_epoch": 9}]
@@ -102,30 +102,30 @@ def listed_offsets_by_time(lab: Lab, _name: str) -> Any:
 
 
 @probe(each=versions(ApiKey.LIST_OFFSETS))
-def listed_offsets_of_several_entries(lab: Lab, version: int) -> Answer:
+def listed_offsets_of_several_entries(lab: Lab, version: int) -> Observation:
     topic = lab.topic("odd-produced", partitions=2)
 
-    def ask(*entries: tuple[str, tuple[int, ...]], at: int = -2, **fields: Any) -> Answer:
+    def send(*entries: tuple[str, tuple[int, ...]], at: int = -2, **fields: Any) -> Observation:
         topics = tuple(
             ListOffsetsTopic(
                 name=name, partitions=tuple(ListOffsetsPartition(partition_index=i, timestamp=at) for i in indexes)
             )
             for name, indexes in entries
         )
-        return lab.ask(ApiKey.LIST_OFFSETS, ListOffsetsRequest(topics=topics, **fields), version=version)
+        return lab.request(ApiKey.LIST_OFFSETS, ListOffsetsRequest(topics=topics, **fields), version=version)
 
-    told = {
-        "two entries": ask((topic, (0,)), (topic, (1,)), replica_id=-1),
-        "one of them repeated": ask((topic, (0, 1)), (topic, (1,)), replica_id=-1),
-        "one of them empty": ask((topic, ()), (topic, (1,)), replica_id=-1),
-        "absent twice": ask((lab.name("absent"), (0,)), (lab.name("absent"), (0, 1)), replica_id=-1),
-        "with an illegal one": ask(("a b", (0,)), (topic, (1,)), replica_id=-1),
-        "as a replica": ask((topic, (0, 9)), (lab.name("absent"), (0,)), replica_id=3),
+    results = {
+        "two entries": send((topic, (0,)), (topic, (1,)), replica_id=-1),
+        "one of them repeated": send((topic, (0, 1)), (topic, (1,)), replica_id=-1),
+        "one of them empty": send((topic, ()), (topic, (1,)), replica_id=-1),
+        "absent twice": send((lab.name("absent"), (0,)), (lab.name("absent"), (0, 1)), replica_id=-1),
+        "with an illegal one": send(("a b", (0,)), (topic, (1,)), replica_id=-1),
+        "as a replica": send((topic, (0, 9)), (lab.name("absent"), (0,)), replica_id=3),
     }
     if version >= 2:
-        told["no such level"] = ask((topic, (0, 9)), (lab.name("absent"), (0,)), replica_id=-1, isolation_level=2)
-        told["no such level, by time"] = ask((topic, (0,)), replica_id=-1, isolation_level=-1, at=5)
-    return told
+        results["no such level"] = send((topic, (0, 9)), (lab.name("absent"), (0,)), replica_id=-1, isolation_level=2)
+        results["no such level, by time"] = send((topic, (0,)), replica_id=-1, isolation_level=-1, at=5)
+    return results
 
 
 @odd(ApiKey.OFFSET_FOR_LEADER_EPOCH)
@@ -143,24 +143,24 @@ def deleted_records(lab: Lab, _name: str) -> Any:
 
 
 @probe(each=versions(ApiKey.DELETE_RECORDS))
-def deleted_records_of_several_entries(lab: Lab, version: int) -> Answer:
+def deleted_records_of_several_entries(lab: Lab, version: int) -> Observation:
     topic = filled(lab, "odd-trimmed", partitions=2)
 
-    def ask(*entries: tuple[str, tuple[int, ...]], offset: int = 0) -> Answer:
+    def send(*entries: tuple[str, tuple[int, ...]], offset: int = 0) -> Observation:
         topics = tuple(
             DeleteRecordsTopic(
                 name=name, partitions=tuple(DeleteRecordsPartition(partition_index=i, offset=offset) for i in indexes)
             )
             for name, indexes in entries
         )
-        return lab.ask(ApiKey.DELETE_RECORDS, DeleteRecordsRequest(topics=topics, timeout_ms=5000), version=version)
+        return lab.request(ApiKey.DELETE_RECORDS, DeleteRecordsRequest(topics=topics, timeout_ms=5000), version=version)
 
-    ask((topic, (0,)), offset=9)
+    send((topic, (0,)), offset=9)
     return [
-        ask((topic, (0,)), (topic, (1,))),
-        ask((topic, (0, 0, 9)), (topic, ()), ("a b", (0,)), (lab.name("absent"), ())),
-        ask((topic, (1,)), offset=1),
-        ask(("__consumer_offsets", (0, 99)), ("__cluster_metadata", (0,))),
+        send((topic, (0,)), (topic, (1,))),
+        send((topic, (0, 0, 9)), (topic, ()), ("a b", (0,)), (lab.name("absent"), ())),
+        send((topic, (1,)), offset=1),
+        send(("__consumer_offsets", (0, 99)), ("__cluster_metadata", (0,))),
     ]
 
 
@@ -170,15 +170,15 @@ def described_producers(lab: Lab, _name: str) -> Any:
 
 
 @probe()
-def described_producers_of_several_entries(lab: Lab) -> Answer:
+def described_producers_of_several_entries(lab: Lab) -> Observation:
     topic = lab.topic("odd-empty")
 
-    def ask(*entries: tuple[str, tuple[int, ...]]) -> Answer:
+    def send(*entries: tuple[str, tuple[int, ...]]) -> Observation:
         topics = tuple(TopicRequest(name=name, partition_indexes=indexes) for name, indexes in entries)
-        return lab.ask(ApiKey.DESCRIBE_PRODUCERS, DescribeProducersRequest(topics=topics))
+        return lab.request(ApiKey.DESCRIBE_PRODUCERS, DescribeProducersRequest(topics=topics))
 
     return [
-        ask((topic, (0, 5)), (topic, (0,))),
-        ask(("a b", (0, 1)), (topic, (0,)), (lab.name("absent"), (0,)), ("", (0,))),
-        ask(("__cluster_metadata", (0,))),
+        send((topic, (0, 5)), (topic, (0,))),
+        send(("a b", (0, 1)), (topic, (0,)), (lab.name("absent"), (0,)), ("", (0,))),
+        send(("__cluster_metadata", (0,))),
     ]

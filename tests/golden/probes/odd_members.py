@@ -10,7 +10,7 @@ from ottla._protocol.messages.consumer_group_heartbeat import (
     ConsumerGroupHeartbeatRequestTopicPartitions,
 )
 from ottla._protocol.versions import ApiKey
-from tests.golden.lab import Answer, Lab, probe
+from tests.golden.lab import Lab, Observation, probe
 from tests.golden.odd import odd
 
 MEMBER = "a-member"
@@ -31,15 +31,15 @@ def entering(lab: Lab, group: str, **fields: Any) -> ConsumerGroupHeartbeatReque
 
 
 def enter(lab: Lab, group: str, **fields: Any) -> None:
-    answer = lab.call(ApiKey.CONSUMER_GROUP_HEARTBEAT, entering(lab, group, **fields))
-    assert answer.assignment is not None, answer
+    response = lab.call(ApiKey.CONSUMER_GROUP_HEARTBEAT, entering(lab, group, **fields))
+    assert response.assignment is not None, response
 
 
-def own_member_id(_lab: Lab, answer: Answer) -> Answer:
+def own_member_id(_lab: Lab, response: Observation) -> Observation:
     """In version 0 the coordinator assigns member ids."""
-    if isinstance(answer, dict) and answer.get("member_id") not in (None, MEMBER):
-        answer["member_id"] = "<handed out>"
-    return answer
+    if isinstance(response, dict) and response.get("member_id") not in (None, MEMBER):
+        response["member_id"] = "<handed out>"
+    return response
 
 
 @odd(ApiKey.CONSUMER_GROUP_HEARTBEAT, reduce=own_member_id)
@@ -72,7 +72,7 @@ def later_heartbeat(lab: Lab, name: str) -> Any:
 
 
 @odd(ApiKey.CONSUMER_GROUP_HEARTBEAT, stem="-bare", reduce=own_member_id)
-def heartbeat_without_news(lab: Lab, name: str) -> Any:
+def heartbeat_without_changes(lab: Lab, name: str) -> Any:
     enter(lab, name, instance_id="i")
     return ConsumerGroupHeartbeatRequest(group_id=name, member_id=MEMBER, member_epoch=2, instance_id="i")
 
@@ -84,8 +84,8 @@ def description(lab: Lab, name: str) -> Any:
 
 
 @probe()
-def subscriptions_of_odd_names(lab: Lab) -> Answer:
-    told = {}
+def subscriptions_of_odd_names(lab: Lab) -> Observation:
+    results = {}
     for what, fields in {
         "empty name": {"subscribed_topic_names": ("",)},
         "illegal name": {"subscribed_topic_names": ("a b",)},
@@ -99,7 +99,7 @@ def subscriptions_of_odd_names(lab: Lab) -> Answer:
         "broken expression": {"subscribed_topic_names": None, "subscribed_topic_regex": "["},
     }.items():
         group = lab.name(f"odd-names-{what.replace(' ', '-')}")
-        answer = lab.ask(ApiKey.CONSUMER_GROUP_HEARTBEAT, entering(lab, group, **fields))
-        described = lab.ask(ApiKey.CONSUMER_GROUP_DESCRIBE, ConsumerGroupDescribeRequest(group_ids=(group,)))
-        told[what] = [answer, described]
-    return told
+        response = lab.request(ApiKey.CONSUMER_GROUP_HEARTBEAT, entering(lab, group, **fields))
+        described = lab.request(ApiKey.CONSUMER_GROUP_DESCRIBE, ConsumerGroupDescribeRequest(group_ids=(group,)))
+        results[what] = [response, described]
+    return results

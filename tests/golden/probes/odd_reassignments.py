@@ -11,7 +11,7 @@ from ottla._protocol.messages.alter_partition_reassignments import (
 )
 from ottla._protocol.messages.list_partition_reassignments import ListPartitionReassignmentsRequest
 from ottla._protocol.versions import ApiKey
-from tests.golden.lab import Answer, Lab, probe, versions
+from tests.golden.lab import Lab, Observation, probe, versions
 from tests.golden.odd import SOON, odd
 from tests.golden.probes.topics import node_id
 
@@ -31,10 +31,10 @@ def cancellation(lab: Lab, _name: str) -> Any:
 
 
 @probe(each=versions(ApiKey.ALTER_PARTITION_REASSIGNMENTS))
-def reassignments_of_several_entries(lab: Lab, version: int) -> Answer:
+def reassignments_of_several_entries(lab: Lab, version: int) -> Observation:
     topic, own = lab.topic("odd-moved", partitions=2), node_id(lab)
 
-    def ask(*entries: tuple[str, tuple[tuple[int, tuple[int, ...] | None], ...]], **fields: Any) -> Answer:
+    def send(*entries: tuple[str, tuple[tuple[int, tuple[int, ...] | None], ...]], **fields: Any) -> Observation:
         topics = tuple(
             ReassignableTopic(
                 name=name,
@@ -43,23 +43,25 @@ def reassignments_of_several_entries(lab: Lab, version: int) -> Answer:
             for name, partitions in entries
         )
         request = AlterPartitionReassignmentsRequest(topics=topics, timeout_ms=10_000, **fields)
-        return lab.ask(ApiKey.ALTER_PARTITION_REASSIGNMENTS, request, version=version)
+        return lab.request(ApiKey.ALTER_PARTITION_REASSIGNMENTS, request, version=version)
 
-    told = {
-        "both partitions": ask((topic, ((0, (own,)), (1, (own,))))),
-        "one of them unknown": ask((topic, ((0, (own,)), (7, (own,))))),
-        "two entries": ask((topic, ((0, (own,)),)), (topic, ((1, (own,)),))),
-        "partition twice": ask((topic, ((0, (own,)), (0, (own + 5,))))),
-        "unknown broker": ask((topic, ((0, (own + 5,)), (1, (own, own + 5))))),
-        "broker twice": ask((topic, ((0, (own, own)),))),
-        "broker twice and unknown": ask((topic, ((0, (own + 5, own + 5)),))),
-        "nobody": ask((topic, ((0, ()),))),
-        "unknown topic and broker": ask((lab.name("absent"), ((0, (own + 5,)),))),
-        "illegal topic": ask(("a b", ((0, (own,)), (1, None)))),
-        "internal": ask(("__consumer_offsets", ((0, (own,)),))),
+    results = {
+        "both partitions": send((topic, ((0, (own,)), (1, (own,))))),
+        "one of them unknown": send((topic, ((0, (own,)), (7, (own,))))),
+        "two entries": send((topic, ((0, (own,)),)), (topic, ((1, (own,)),))),
+        "partition twice": send((topic, ((0, (own,)), (0, (own + 5,))))),
+        "unknown broker": send((topic, ((0, (own + 5,)), (1, (own, own + 5))))),
+        "broker twice": send((topic, ((0, (own, own)),))),
+        "broker twice and unknown": send((topic, ((0, (own + 5, own + 5)),))),
+        "nobody": send((topic, ((0, ()),))),
+        "unknown topic and broker": send((lab.name("absent"), ((0, (own + 5,)),))),
+        "illegal topic": send(("a b", ((0, (own,)), (1, None)))),
+        "internal": send(("__consumer_offsets", ((0, (own,)),))),
     }
     if version >= 1:
-        told["factor must stay"] = ask((topic, ((0, (own,)),)), allow_replication_factor_change=False)
-        told["factor must stay, unknown"] = ask((topic, ((0, (own, own + 5)),)), allow_replication_factor_change=False)
+        results["factor must stay"] = send((topic, ((0, (own,)),)), allow_replication_factor_change=False)
+        results["factor must stay, unknown"] = send(
+            (topic, ((0, (own, own + 5)),)), allow_replication_factor_change=False
+        )
     ongoing = ListPartitionReassignmentsRequest(topics=None)
-    return told | {"ongoing": lab.ask(ApiKey.LIST_PARTITION_REASSIGNMENTS, ongoing)}
+    return results | {"ongoing": lab.request(ApiKey.LIST_PARTITION_REASSIGNMENTS, ongoing)}

@@ -30,7 +30,7 @@ from ottla._protocol.messages.incremental_alter_configs import IncrementalAlterC
 from ottla._protocol.messages.list_config_resources import ListConfigResourcesRequest
 from ottla._protocol.messages.metadata import MetadataRequest, MetadataRequestTopic
 from ottla._protocol.versions import ApiKey
-from tests.golden.lab import Answer, Lab, probe, versions
+from tests.golden.lab import Lab, Observation, probe, versions
 from tests.golden.odd import SOON, odd
 from tests.golden.probes.topics import node_id
 from tests.golden.wire import CLOSED
@@ -38,12 +38,12 @@ from tests.golden.wire import CLOSED
 TOPIC_RESOURCE = 2
 
 
-def without_configs(_lab: Lab, answer: Answer) -> Answer:
+def without_configs(_lab: Lab, response: Observation) -> Observation:
     """The configs in a CreateTopics response have a dedicated probe."""
-    if answer != CLOSED:
-        for topic in answer.get("topics", ()):
+    if response != CLOSED:
+        for topic in response.get("topics", ()):
             topic.pop("configs", None)
-    return answer
+    return response
 
 
 @odd(ApiKey.CREATE_TOPICS, reduce=without_configs, leave_out=[*SOON, "topics / num_partitions greatest"])
@@ -89,29 +89,29 @@ def grown_topic(lab: Lab, _name: str) -> Any:
 
 
 @probe(each=versions(ApiKey.CREATE_PARTITIONS))
-def several_faults_in_one_entry(lab: Lab, version: int) -> Answer:
+def several_faults_in_one_entry(lab: Lab, version: int) -> Observation:
     """Record which of several errors is reported."""
     topic, own = lab.topic("odd-grown", partitions=2), node_id(lab)
 
-    def ask(name: str, count: int, *replicas: tuple[int, ...], assigned: bool = True) -> Answer:
+    def send(name: str, count: int, *replicas: tuple[int, ...], assigned: bool = True) -> Observation:
         assignments = tuple(CreatePartitionsAssignment(broker_ids=brokers) for brokers in replicas)
         entry = CreatePartitionsTopic(name=name, count=count, assignments=assignments if assigned else None)
         request = CreatePartitionsRequest(topics=(entry,), timeout_ms=10_000, validate_only=True)
-        return lab.ask(ApiKey.CREATE_PARTITIONS, request, version=version)
+        return lab.request(ApiKey.CREATE_PARTITIONS, request, version=version)
 
     return {
-        "absent and fewer": ask(lab.name("absent"), 0, assigned=False),
-        "illegal and fewer": ask("a b", 0, assigned=False),
-        "fewer and unknown broker": ask(topic, 1, (own + 5,)),
-        "same and assigned": ask(topic, 2, (own,)),
-        "same and nothing assigned": ask(topic, 2),
-        "one more, nothing assigned": ask(topic, 3),
-        "too few, unknown broker": ask(topic, 5, (own + 5,)),
-        "empty and unknown broker": ask(topic, 4, (), (own + 5,)),
-        "twice and unknown broker": ask(topic, 4, (own + 5, own + 5), (own,)),
-        "internal": ask("__consumer_offsets", 51, assigned=False),
-        "too many": ask(topic, 20_000, assigned=False),
-        "far too many": ask(topic, 2147483647, assigned=False),
+        "absent and fewer": send(lab.name("absent"), 0, assigned=False),
+        "illegal and fewer": send("a b", 0, assigned=False),
+        "fewer and unknown broker": send(topic, 1, (own + 5,)),
+        "same and assigned": send(topic, 2, (own,)),
+        "same and nothing assigned": send(topic, 2),
+        "one more, nothing assigned": send(topic, 3),
+        "too few, unknown broker": send(topic, 5, (own + 5,)),
+        "empty and unknown broker": send(topic, 4, (), (own + 5,)),
+        "twice and unknown broker": send(topic, 4, (own + 5, own + 5), (own,)),
+        "internal": send("__consumer_offsets", 51, assigned=False),
+        "too many": send(topic, 20_000, assigned=False),
+        "far too many": send(topic, 2147483647, assigned=False),
     }
 
 
@@ -122,11 +122,11 @@ def known_topic(lab: Lab) -> str:
     return lab.topic("odd-known", partitions=2)
 
 
-def own_topics(lab: Lab, answer: Answer) -> Answer:
+def own_topics(lab: Lab, response: Observation) -> Observation:
     """Replace a long topic list with a placeholder: a null request lists all topics of the cluster."""
-    if answer != CLOSED and len(answer.get("topics", ())) > 3:
-        answer["topics"] = "many"
-    return answer
+    if response != CLOSED and len(response.get("topics", ())) > 3:
+        response["topics"] = "many"
+    return response
 
 
 @odd(ApiKey.METADATA, reduce=own_topics)
@@ -157,45 +157,45 @@ def described_partitions(lab: Lab, _name: str) -> Any:
 
 
 @probe()
-def described_partitions_of_several_topics(lab: Lab) -> Answer:
+def described_partitions_of_several_topics(lab: Lab) -> Observation:
     """Which of several errors is reported, and where a page begins."""
     first, second = lab.topic("odd-described", partitions=3), lab.topic("odd-described-too", partitions=2)
 
-    def ask(*names: str, cursor: tuple[str, int] | None = None, limit: int = 100) -> Answer:
+    def send(*names: str, cursor: tuple[str, int] | None = None, limit: int = 100) -> Observation:
         request = DescribeTopicPartitionsRequest(
             topics=tuple(TopicRequest(name=name) for name in names),
             response_partition_limit=limit,
             cursor=cursor and DescribeTopicPartitionsRequestCursor(topic_name=cursor[0], partition_index=cursor[1]),
         )
-        return lab.ask(ApiKey.DESCRIBE_TOPIC_PARTITIONS, request)
+        return lab.request(ApiKey.DESCRIBE_TOPIC_PARTITIONS, request)
 
     absent = lab.name("odd-describex")
     return {
-        "empty name and another": ask("", first),
-        "empty name and a bad cursor": ask("", first, cursor=(first, -1)),
-        "illegal and another": ask("a b", first),
-        "illegal, limit 1": ask("a b", absent, first, limit=1),
-        "absent ones count": ask(lab.name("a"), lab.name("b"), lab.name("c"), limit=2),
-        "cursor at an absent one": ask(first, absent, second, cursor=(absent, 0)),
-        "cursor inside an absent one": ask(first, absent, second, cursor=(absent, 4)),
-        "cursor at an unasked one": ask(second, first, cursor=(absent, 0)),
-        "cursor at an unasked one, inside": ask(second, first, cursor=(absent, 1)),
-        "cursor at an illegal one": ask("a b", first, cursor=("a b", 0)),
-        "cursor with an empty name": ask(first, cursor=("", 0)),
-        "cursor -2": ask(first, cursor=(first, -2)),
-        "cursor beyond, limit 1": ask(first, second, cursor=(first, 3), limit=1),
-        "cursor of the last, limit 1": ask(first, second, cursor=(first, 2), limit=1),
-        "least limit": ask(first, limit=-2147483648),
-        "names in disorder": ask(second, first, second, limit=4),
+        "empty name and another": send("", first),
+        "empty name and a bad cursor": send("", first, cursor=(first, -1)),
+        "illegal and another": send("a b", first),
+        "illegal, limit 1": send("a b", absent, first, limit=1),
+        "absent ones count": send(lab.name("a"), lab.name("b"), lab.name("c"), limit=2),
+        "cursor at an absent one": send(first, absent, second, cursor=(absent, 0)),
+        "cursor inside an absent one": send(first, absent, second, cursor=(absent, 4)),
+        "cursor at an unasked one": send(second, first, cursor=(absent, 0)),
+        "cursor at an unasked one, inside": send(second, first, cursor=(absent, 1)),
+        "cursor at an illegal one": send("a b", first, cursor=("a b", 0)),
+        "cursor with an empty name": send(first, cursor=("", 0)),
+        "cursor -2": send(first, cursor=(first, -2)),
+        "cursor beyond, limit 1": send(first, second, cursor=(first, 3), limit=1),
+        "cursor of the last, limit 1": send(first, second, cursor=(first, 2), limit=1),
+        "least limit": send(first, limit=-2147483648),
+        "names in disorder": send(second, first, second, limit=4),
     }
 
 
-def without_recorded_settings(_lab: Lab, answer: Answer) -> Answer:
+def without_recorded_settings(_lab: Lab, response: Observation) -> Observation:
     """Drop `min.insync.replicas`, whose source depends on the broker's configuration."""
-    for result in answer.get("results", ()) if isinstance(answer, dict) else ():
+    for result in response.get("results", ()) if isinstance(response, dict) else ():
         if "configs" in result:
             result["configs"] = [config for config in result["configs"] if config["name"] != "min.insync.replicas"]
-    return answer
+    return response
 
 
 @odd(ApiKey.DESCRIBE_CONFIGS, reduce=without_recorded_settings)
@@ -227,9 +227,9 @@ def changed_configs(lab: Lab, _name: str) -> Any:
 
 
 @probe(each=["-1", "", "a b", "1", "99"])
-def resources_of_each_type(lab: Lab, name: str) -> Answer:
+def resources_of_each_type(lab: Lab, name: str) -> Observation:
     """Describe and alter a resource of each type under a name that may be invalid for that type."""
-    told = {}
+    results = {}
     for kind in (-128, 0, 1, 2, 4, 8, 16, 32, 64, 127):
         if kind == 4 and name in {"1", ""}:
             continue  # these are valid broker resources
@@ -239,20 +239,20 @@ def resources_of_each_type(lab: Lab, name: str) -> Answer:
         old = AlterConfigsResource(
             resource_type=kind, resource_name=name, configs=(AlterableConfig(name="no.such.key", value="1"),)
         )
-        told[str(kind)] = [
-            lab.ask(ApiKey.DESCRIBE_CONFIGS, DescribeConfigsRequest(resources=(wanted, wanted))),
-            lab.ask(ApiKey.INCREMENTAL_ALTER_CONFIGS, IncrementalAlterConfigsRequest(resources=(entry,))),
-            lab.ask(ApiKey.ALTER_CONFIGS, AlterConfigsRequest(resources=(old,))),
-            lab.ask(ApiKey.INCREMENTAL_ALTER_CONFIGS, IncrementalAlterConfigsRequest(resources=(entry, entry))),
+        results[str(kind)] = [
+            lab.request(ApiKey.DESCRIBE_CONFIGS, DescribeConfigsRequest(resources=(wanted, wanted))),
+            lab.request(ApiKey.INCREMENTAL_ALTER_CONFIGS, IncrementalAlterConfigsRequest(resources=(entry,))),
+            lab.request(ApiKey.ALTER_CONFIGS, AlterConfigsRequest(resources=(old,))),
+            lab.request(ApiKey.INCREMENTAL_ALTER_CONFIGS, IncrementalAlterConfigsRequest(resources=(entry, entry))),
         ]
-    return told
+    return results
 
 
-def kinds_listed(_lab: Lab, answer: Answer) -> Answer:
+def kinds_listed(_lab: Lab, response: Observation) -> Observation:
     """Reduce the response, which lists all resources of the cluster."""
-    if answer != CLOSED and answer.get("config_resources"):
-        answer["config_resources"] = sorted({entry.get("resource_type", 0) for entry in answer["config_resources"]})
-    return answer
+    if response != CLOSED and response.get("config_resources"):
+        response["config_resources"] = sorted({entry.get("resource_type", 0) for entry in response["config_resources"]})
+    return response
 
 
 @odd(ApiKey.LIST_CONFIG_RESOURCES, reduce=kinds_listed)
@@ -262,19 +262,19 @@ def listed_resources(lab: Lab, _name: str) -> Any:
 
 
 @probe()
-def deletions_by_id_that_is_shared(lab: Lab) -> Answer:
+def deletions_by_id_that_is_shared(lab: Lab) -> Observation:
     """The same topic by name and by id, among other topics."""
     topic, other = lab.topic("odd-doomed"), lab.topic("odd-doomed-too")
     by_id = DeleteTopicState(topic_id=lab.topic_id(topic))
     unknown = DeleteTopicState(topic_id=uuid.UUID(int=0x4D << 64))
 
-    def ask(*entries: DeleteTopicState) -> Answer:
-        return lab.ask(ApiKey.DELETE_TOPICS, DeleteTopicsRequest(topics=entries, timeout_ms=10_000))
+    def send(*entries: DeleteTopicState) -> Observation:
+        return lab.request(ApiKey.DELETE_TOPICS, DeleteTopicsRequest(topics=entries, timeout_ms=10_000))
 
     return [
-        ask(by_id, DeleteTopicState(name=topic), unknown),
-        ask(unknown, unknown, DeleteTopicState(name="a b"), DeleteTopicState(name="a b")),
-        ask(DeleteTopicState(name=topic), by_id, DeleteTopicState(name=other)),
-        ask(DeleteTopicState(name=topic), DeleteTopicState(name=topic)),
-        ask(DeleteTopicState(name="", topic_id=lab.topic_id(topic))),
+        send(by_id, DeleteTopicState(name=topic), unknown),
+        send(unknown, unknown, DeleteTopicState(name="a b"), DeleteTopicState(name="a b")),
+        send(DeleteTopicState(name=topic), by_id, DeleteTopicState(name=other)),
+        send(DeleteTopicState(name=topic), DeleteTopicState(name=topic)),
+        send(DeleteTopicState(name="", topic_id=lab.topic_id(topic))),
     ]

@@ -20,7 +20,7 @@ from ottla._protocol.messages.write_txn_markers import (
     WriteTxnMarkersRequest,
 )
 from ottla._protocol.versions import ApiKey
-from tests.golden.lab import Answer, Lab, probe
+from tests.golden.lab import Lab, Observation, probe
 from tests.golden.odd import odd
 from tests.golden.probes.odd_groups import stem_of
 from tests.golden.probes.transactional_writes import Transactional
@@ -75,11 +75,11 @@ def added_partitions_of_transactions(lab: Lab, name: str) -> Any:
 
 
 @probe(each=[0, 3, 4, 5])
-def added_partitions_of_several_entries(lab: Lab, version: int) -> Answer:
+def added_partitions_of_several_entries(lab: Lab, version: int) -> Observation:
     topic = written_topic(lab)
     producer = Transactional(lab, lab.name(f"odd-added-{version}")).init()
 
-    def ask(*entries: tuple[str, tuple[int, ...]], epoch: int = producer.epoch) -> Answer:
+    def send(*entries: tuple[str, tuple[int, ...]], epoch: int = producer.epoch) -> Observation:
         topics = tuple(AddPartitionsToTxnTopic(name=name, partitions=indexes) for name, indexes in entries)
         if version < 4:
             request = AddPartitionsToTxnRequest(
@@ -96,15 +96,15 @@ def added_partitions_of_several_entries(lab: Lab, version: int) -> Answer:
                 topics=topics,
             )
             request = AddPartitionsToTxnRequest(transactions=(one,))
-        return lab.ask(ApiKey.ADD_PARTITIONS_TO_TXN, request, version=version)
+        return lab.request(ApiKey.ADD_PARTITIONS_TO_TXN, request, version=version)
 
     return [
-        ask((topic, (0,)), (topic, (1,))),
-        ask((topic, (0, 0)), (topic, (0,))),
-        ask((topic, (0, 7)), (topic, ())),
-        ask((topic, ()), (lab.name("absent"), ())),
-        ask(("a b", (0,)), (topic, (0,)), (lab.name("absent"), (0, 0))),
-        ask((topic, (0, 0)), epoch=producer.epoch + 1),
+        send((topic, (0,)), (topic, (1,))),
+        send((topic, (0, 0)), (topic, (0,))),
+        send((topic, (0, 7)), (topic, ())),
+        send((topic, ()), (lab.name("absent"), ())),
+        send(("a b", (0,)), (topic, (0,)), (lab.name("absent"), (0, 0))),
+        send((topic, (0, 0)), epoch=producer.epoch + 1),
     ]
 
 

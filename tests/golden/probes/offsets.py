@@ -8,7 +8,7 @@ from ottla._protocol.messages.delete_records import DeleteRecordsPartition, Dele
 from ottla._protocol.messages.list_offsets import ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic
 from ottla._protocol.versions import ApiKey
 from tests.golden.batch import GZIP, T0_MS, Batch, Record
-from tests.golden.lab import Answer, Lab, probe, versions
+from tests.golden.lab import Lab, Observation, probe, versions
 from tests.golden.wire import CLOSED
 
 TIMES_MS = (0, 100, 50, 200, 200, 150)
@@ -34,25 +34,25 @@ def list_offsets(
     current_leader_epoch: int = -1,
     replica_id: int = -1,
     **fields: Any,
-) -> Answer:
+) -> Observation:
     partitions = tuple(
         ListOffsetsPartition(partition_index=partition, timestamp=at, current_leader_epoch=current_leader_epoch)
         for at in timestamps
     )
     entry = ListOffsetsTopic(name=topic, partitions=partitions)
     request = ListOffsetsRequest(replica_id=replica_id, topics=(entry,), timeout_ms=1000, **fields)
-    answer = lab.ask(ApiKey.LIST_OFFSETS, request, version=version)
-    return answer if answer == CLOSED else answer["topics"][0]["partitions"]
+    response = lab.request(ApiKey.LIST_OFFSETS, request, version=version)
+    return response if response == CLOSED else response["topics"][0]["partitions"]
 
 
 @probe(each=versions(ApiKey.LIST_OFFSETS))
-def special_timestamps(lab: Lab, version: int) -> Answer:
+def special_timestamps(lab: Lab, version: int) -> Observation:
     topic = timed(lab)
     return {str(at): list_offsets(lab, topic, at, version=version) for at in range(-1, -9, -1)}
 
 
 @probe(each=[1, 4, 11])
-def by_time(lab: Lab, version: int) -> Answer:
+def by_time(lab: Lab, version: int) -> Observation:
     topic = timed(lab)
     times_ms = (
         0,
@@ -70,7 +70,7 @@ def by_time(lab: Lab, version: int) -> Answer:
 
 
 @probe()
-def by_time_in_compressed_batches(lab: Lab) -> Answer:
+def by_time_in_compressed_batches(lab: Lab) -> Observation:
     topic = timed(lab, "timed-gzip", codec=GZIP)
     return {
         str(at): list_offsets(lab, topic, at if at < 0 else T0_MS + at) for at in (0, 1, 51, 101, 151, 200, 201, -3)
@@ -78,13 +78,13 @@ def by_time_in_compressed_batches(lab: Lab) -> Answer:
 
 
 @probe(each=versions(ApiKey.LIST_OFFSETS))
-def empty_log(lab: Lab, version: int) -> Answer:
+def empty_log(lab: Lab, version: int) -> Observation:
     topic = lab.topic("empty")
     return {str(at): list_offsets(lab, topic, at, version=version) for at in (-1, -2, -3, -4, -5, 0, T0_MS)}
 
 
 @probe(each=[1, 4, 6, 11])
-def unknown_partition(lab: Lab, version: int) -> Answer:
+def unknown_partition(lab: Lab, version: int) -> Observation:
     return [
         list_offsets(lab, timed(lab), -1, version=version, partition=4),
         list_offsets(lab, timed(lab), -1, version=version, partition=-1),
@@ -93,37 +93,37 @@ def unknown_partition(lab: Lab, version: int) -> Answer:
 
 
 @probe()
-def partition_twice(lab: Lab) -> Answer:
+def partition_twice(lab: Lab) -> Observation:
     return list_offsets(lab, timed(lab), -1, -2)
 
 
 @probe(each=[-2, 0, 1, 7])
-def current_leader_epoch(lab: Lab, epoch: int) -> Answer:
+def current_leader_epoch(lab: Lab, epoch: int) -> Observation:
     return [list_offsets(lab, timed(lab), at, current_leader_epoch=epoch) for at in (-1, -2, T0_MS)]
 
 
 @probe(each=[-3, -2, 0, 1, 7])
-def replica_id(lab: Lab, replica: int) -> Answer:
+def replica_id(lab: Lab, replica: int) -> Observation:
     return [list_offsets(lab, timed(lab), at, replica_id=replica) for at in (-1, -2, T0_MS)]
 
 
 @probe(each=[-1, 1, 2])
-def isolation_level(lab: Lab, level: int) -> Answer:
+def isolation_level(lab: Lab, level: int) -> Observation:
     return [list_offsets(lab, timed(lab), at, isolation_level=level) for at in (-1, -2, T0_MS)]
 
 
 @probe(each=versions(ApiKey.DELETE_RECORDS))
-def delete_records(lab: Lab, version: int) -> Answer:
+def delete_records(lab: Lab, version: int) -> Observation:
     topic = timed(lab, f"trim-{version}")
 
-    def delete(offset: int, *, name: str = topic, partition: int = 0) -> Answer:
+    def delete(offset: int, *, name: str = topic, partition: int = 0) -> Observation:
         entry = DeleteRecordsTopic(
             name=name, partitions=(DeleteRecordsPartition(partition_index=partition, offset=offset),)
         )
         request = DeleteRecordsRequest(topics=(entry,), timeout_ms=2000)
-        return lab.ask(ApiKey.DELETE_RECORDS, request, version=version)
+        return lab.request(ApiKey.DELETE_RECORDS, request, version=version)
 
-    told = {
+    results = {
         "0": delete(0),
         "inside a batch": delete(2),
         "back": delete(1),
@@ -134,15 +134,15 @@ def delete_records(lab: Lab, version: int) -> Answer:
         "offsets": [list_offsets(lab, topic, at) for at in (-1, -2, -3, -4, T0_MS)],
         "all": delete(-1),
     }
-    told["offsets after"] = [list_offsets(lab, topic, at) for at in (-1, -2, -3, -4, T0_MS)]
-    return told
+    results["offsets after"] = [list_offsets(lab, topic, at) for at in (-1, -2, -3, -4, T0_MS)]
+    return results
 
 
 @probe()
-def delete_records_of_odd_topics(lab: Lab) -> Answer:
-    def delete(name: str) -> Answer:
+def delete_records_of_odd_topics(lab: Lab) -> Observation:
+    def delete(name: str) -> Observation:
         entry = DeleteRecordsTopic(name=name, partitions=(DeleteRecordsPartition(partition_index=0, offset=-1),))
-        return lab.ask(ApiKey.DELETE_RECORDS, DeleteRecordsRequest(topics=(entry,), timeout_ms=2000))
+        return lab.request(ApiKey.DELETE_RECORDS, DeleteRecordsRequest(topics=(entry,), timeout_ms=2000))
 
     return [
         delete(lab.topic("kept", cleanup_policy="compact")),

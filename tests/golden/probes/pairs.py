@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from typing import Any
 
 from ottla._protocol.versions import ApiKey
-from tests.golden.lab import Answer, Lab, Probe, register_probe
+from tests.golden.lab import Lab, Observation, Probe, register_probe
 from tests.golden.odd import Bend, GoodRequest, bends, good_requests
 from tests.golden.probes.malformed import SOURCES
 
@@ -21,12 +21,12 @@ WAITS = (ApiKey.JOIN_GROUP, "-again")
 """Skipped: some mutations of this request start a rebalance."""
 
 
-def codes(answer: Answer) -> Answer:
+def codes(response: Observation) -> Observation:
     """Return a response's error codes, or that there is no response. Single-field probes cover its form."""
-    if not isinstance(answer, dict):
-        return answer
+    if not isinstance(response, dict):
+        return response
     found = set()
-    open_values: list[Any] = [answer]
+    open_values: list[Any] = [response]
     while open_values:
         value = open_values.pop()
         if isinstance(value, dict):
@@ -65,8 +65,8 @@ def register(good: GoodRequest) -> None:
     numbers = itertools.count()
     version = good.versions()[-1]
 
-    def ask(lab: Lab) -> Answer:
-        told: dict[str, dict[str, Answer]] = {}
+    def send(lab: Lab) -> Observation:
+        results: dict[str, dict[str, Observation]] = {}
         shape = good.make(lab, lab.name(f"{name}-pairs"))
         for what in [what for what, _ in pairs(good, shape)]:
 
@@ -75,10 +75,10 @@ def register(good: GoodRequest) -> None:
                     base = next(bent for _, bent in telling(good, base, only=one))
                 return base
 
-            told[what] = {str(version): codes(good.ask(lab, 100_000 + next(numbers), version, bend))}
-        return told
+            results[what] = {str(version): codes(good.request(lab, 100_000 + next(numbers), version, bend))}
+        return results
 
-    register_probe(Probe("pairs", name, ask, None, is_by_version=True))
+    register_probe(Probe("pairs", name, send, None, is_by_version=True))
 
 
 assert SOURCES, "the modules that register good requests"

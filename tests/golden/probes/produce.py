@@ -15,7 +15,7 @@ from ottla._protocol.messages.init_producer_id import InitProducerIdRequest
 from ottla._protocol.messages.produce import PartitionProduceData, ProduceRequest, TopicProduceData
 from ottla._protocol.versions import ApiKey
 from tests.golden.batch import GZIP, LZ4, SNAPPY, ZSTD, Batch, Record, values, varint
-from tests.golden.lab import Answer, Lab, probe, versions
+from tests.golden.lab import Lab, Observation, probe, versions
 from tests.golden.probes.transactional_writes import Transactional
 from tests.golden.wire import CLOSED
 from tests.kit.wire import ClosedByBroker
@@ -35,22 +35,22 @@ def request(
     return ProduceRequest(acks=acks, timeout_ms=5000, topic_data=(wanted,), **fields)
 
 
-def send(lab: Lab, topic: str, records: bytes | None, *, version: int = 12, **fields: Any) -> Answer:
+def send(lab: Lab, topic: str, records: bytes | None, *, version: int = 12, **fields: Any) -> Observation:
     """Return the partition's response and the resulting log end offset."""
-    answer = lab.ask(ApiKey.PRODUCE, request(lab, topic, records, version=version, **fields), version=version)
-    if answer == CLOSED:
+    response = lab.request(ApiKey.PRODUCE, request(lab, topic, records, version=version, **fields), version=version)
+    if response == CLOSED:
         return CLOSED
-    partition = answer["responses"][0]["partition_responses"][0]
+    partition = response["responses"][0]["partition_responses"][0]
     return partition | {"end": lab.end_offset(topic)}
 
 
 @probe(each=versions(ApiKey.PRODUCE, least=3))
-def good_batch(lab: Lab, version: int) -> Answer:
+def good_batch(lab: Lab, version: int) -> Observation:
     return send(lab, lab.topic(f"good-{version}"), THREE, version=version)
 
 
 @probe(each=[-2, 0, 1, 2, 32767])
-def acks(lab: Lab, acks: int) -> Answer:
+def acks(lab: Lab, acks: int) -> Observation:
     """With acks=0 there is no response: the next one on the connection belongs to the next request."""
     topic = lab.topic(f"acks{acks}")
     if acks:
@@ -68,7 +68,7 @@ def acks(lab: Lab, acks: int) -> Answer:
 
 
 @probe(each=["unknown topic", "bad crc", "unknown partition"])
-def acks_0_with_an_error(lab: Lab, kind: str) -> Answer:
+def acks_0_with_an_error(lab: Lab, kind: str) -> Observation:
     topic = lab.topic("acks0-error")
     name = "no-such-topic" if kind == "unknown topic" else topic
     records = Batch(crc=1).encode() if kind == "bad crc" else ONE
@@ -85,33 +85,33 @@ def acks_0_with_an_error(lab: Lab, kind: str) -> Answer:
 
 
 @probe(each=versions(ApiKey.PRODUCE, least=3, most=12))
-def unknown_topic(lab: Lab, version: int) -> Answer:
+def unknown_topic(lab: Lab, version: int) -> Observation:
     message = request(lab, lab.name("absent"), ONE, version=version)
-    return lab.ask(ApiKey.PRODUCE, message, version=version)
+    return lab.request(ApiKey.PRODUCE, message, version=version)
 
 
 @probe(each=["", "bad name!", ".", "x" * 250])
-def illegal_topic_name(lab: Lab, name: str) -> Answer:
-    return lab.ask(ApiKey.PRODUCE, request(lab, name, ONE, version=12), version=12)
+def illegal_topic_name(lab: Lab, name: str) -> Observation:
+    return lab.request(ApiKey.PRODUCE, request(lab, name, ONE, version=12), version=12)
 
 
 @probe(each=["unknown", "zero"])
-def unknown_topic_id(lab: Lab, kind: str) -> Answer:
+def unknown_topic_id(lab: Lab, kind: str) -> Observation:
     topic_id = uuid.UUID(int=0x1234 << 64) if kind == "unknown" else None
     data = (PartitionProduceData(index=0, records=ONE),)
     message = ProduceRequest(
         acks=-1, timeout_ms=5000, topic_data=(TopicProduceData(topic_id=topic_id, partition_data=data),)
     )
-    return lab.ask(ApiKey.PRODUCE, message, version=13)
+    return lab.request(ApiKey.PRODUCE, message, version=13)
 
 
 @probe(each=[-1, 1, 99])
-def unknown_partition(lab: Lab, partition: int) -> Answer:
+def unknown_partition(lab: Lab, partition: int) -> Observation:
     return send(lab, lab.topic("one-partition"), ONE, partition=partition)
 
 
 @probe(each=["twice in a topic", "topic twice", "two partitions, one bad"])
-def several_partitions(lab: Lab, kind: str) -> Answer:
+def several_partitions(lab: Lab, kind: str) -> Observation:
     topic = lab.topic("several-" + kind[0:3].strip(), partitions=2)
     first, second = (PartitionProduceData(index=i, records=ONE) for i in (0, 1))
     bad = PartitionProduceData(index=1, records=Batch(crc=1).encode())
@@ -123,12 +123,12 @@ def several_partitions(lab: Lab, kind: str) -> Answer:
         ),
         "two partitions, one bad": (TopicProduceData(name=topic, partition_data=(first, bad)),),
     }[kind]
-    answer = lab.ask(ApiKey.PRODUCE, ProduceRequest(acks=-1, timeout_ms=5000, topic_data=topics), version=12)
-    return [answer, lab.end_offset(topic), lab.end_offset(topic, partition=1)]
+    response = lab.request(ApiKey.PRODUCE, ProduceRequest(acks=-1, timeout_ms=5000, topic_data=topics), version=12)
+    return [response, lab.end_offset(topic), lab.end_offset(topic, partition=1)]
 
 
 @probe(each=[3, 8, 9, 12])
-def no_records(lab: Lab, version: int) -> Answer:
+def no_records(lab: Lab, version: int) -> Observation:
     """Empty records only: Kafka 4.3.1 never responds to null, because its error path fails on it."""
     return send(lab, lab.topic("no-records"), b"", version=version)
 
@@ -202,18 +202,18 @@ BAD: dict[str, bytes] = {
 
 
 @probe(each=list(BAD))
-def odd_batch(lab: Lab, kind: str) -> Answer:
+def odd_batch(lab: Lab, kind: str) -> Observation:
     return send(lab, lab.topic(f"odd-{list(BAD).index(kind)}"), BAD[kind])
 
 
 @probe(each=[3, 7, 8, 13])
-def bad_record_in_each_version(lab: Lab, version: int) -> Answer:
+def bad_record_in_each_version(lab: Lab, version: int) -> Observation:
     topic = lab.topic("bad-record", cleanup_policy="compact")
     return send(lab, topic, Batch(records=values(b"a", b"b")).encode(), version=version)
 
 
 @probe(each=[GZIP, SNAPPY, LZ4, ZSTD])
-def compressed(lab: Lab, codec: int) -> Answer:
+def compressed(lab: Lab, codec: int) -> Observation:
     topic = lab.topic(f"codec-{codec}")
     batch = Batch(attributes=codec, records=values(b"a", b"b", b"c"))
     record = Record().encode(0)
@@ -237,7 +237,7 @@ def _payload(batch: Batch) -> bytes:
 
 
 @probe()
-def snappy_of_the_java_client(lab: Lab) -> Answer:
+def snappy_of_the_java_client(lab: Lab) -> Observation:
     """xerial's framing: a magic, two versions, then sized blocks."""
     batch = Batch(attributes=SNAPPY, records=values(b"a", b"b"))
     raw = _payload(batch)
@@ -246,29 +246,29 @@ def snappy_of_the_java_client(lab: Lab) -> Answer:
 
 
 @probe(each=range(3, 10))
-def zstd_in_each_version(lab: Lab, version: int) -> Answer:
+def zstd_in_each_version(lab: Lab, version: int) -> Observation:
     return send(lab, lab.topic(f"zstd-{version}"), Batch(attributes=ZSTD).encode(), version=version)
 
 
 @probe(each=["producer", "uncompressed", "gzip", "snappy", "lz4", "zstd"])
-def compression_type_of_the_topic(lab: Lab, kind: str) -> Answer:
+def compression_type_of_the_topic(lab: Lab, kind: str) -> Observation:
     """Check whether the stored batch has the topic's codec. Sizes depend on the compressor."""
     topic = lab.topic(f"compression-{kind}", compression_type=kind)
-    answers = [
+    responses = [
         send(lab, topic, Batch(attributes=codec, records=values(b"a", b"b")).encode()) for codec in (0, GZIP, LZ4)
     ]
     batches = lab.plain({"records": _fetch(lab, topic)})["records"]
-    return [answers, [batch.get("attributes", 0) for batch in batches]]
+    return [responses, [batch.get("attributes", 0) for batch in batches]]
 
 
 def _fetch(lab: Lab, topic: str) -> bytes:
     wanted = FetchTopic(topic=topic, partitions=(FetchPartition(partition_max_bytes=1 << 20),))
-    answer = lab.call(ApiKey.FETCH, FetchRequest(max_wait_ms=100, topics=(wanted,)), version=12)
-    return answer.responses[0].partitions[0].records or b""
+    response = lab.call(ApiKey.FETCH, FetchRequest(max_wait_ms=100, topics=(wanted,)), version=12)
+    return response.responses[0].partitions[0].records or b""
 
 
 @probe(each=[0, GZIP])
-def too_large(lab: Lab, codec: int) -> Answer:
+def too_large(lab: Lab, codec: int) -> Observation:
     """The limit is on the batch as sent, log overhead included."""
     topic = lab.topic(f"limit-{codec}", max_message_bytes="1000")
     noise = b"".join(struct.pack(">Q", i * 0x9E3779B97F4A7C15 % 2**64) for i in range(200))
@@ -285,13 +285,13 @@ def too_large(lab: Lab, codec: int) -> Answer:
 
 
 @probe()
-def larger_than_a_segment(lab: Lab) -> Answer:
+def larger_than_a_segment(lab: Lab) -> Observation:
     topic = lab.topic("segment", segment_bytes="1048576", max_message_bytes="4000000")
     return send(lab, topic, Batch(records=values(b"x" * 1_100_000)).encode())
 
 
 @probe(each=["CreateTime", "LogAppendTime"])
-def timestamps(lab: Lab, kind: str) -> Answer:
+def timestamps(lab: Lab, kind: str) -> Observation:
     day_ms = 86_400_000
     now_ms = time.time_ns() // 1_000_000
     topic = lab.topic(
@@ -301,19 +301,21 @@ def timestamps(lab: Lab, kind: str) -> Answer:
         message_timestamp_after_max_ms=str(day_ms),
     )
     times_ms = {"now": now_ms, "old": now_ms - 3 * day_ms, "new": now_ms + 2 * day_ms, "none": -1}
-    answers = {
+    responses = {
         name: send(lab, topic, Batch(base_timestamp_ms=at_ms, records=values(b"a", b"b")).encode())
         for name, at_ms in times_ms.items()
     }
     mixed = (Record(), Record(timestamp_delta_ms=-3 * day_ms), Record(timestamp_delta_ms=2 * day_ms))
-    answers["mixed"] = send(lab, topic, Batch(base_timestamp_ms=now_ms, records=mixed).encode())
-    answers["marked"] = send(lab, topic, Batch(base_timestamp_ms=now_ms, attributes=8).encode())
-    answers["stored"] = [batch.get("attributes", 0) for batch in lab.plain({"records": _fetch(lab, topic)})["records"]]
-    return answers
+    responses["mixed"] = send(lab, topic, Batch(base_timestamp_ms=now_ms, records=mixed).encode())
+    responses["marked"] = send(lab, topic, Batch(base_timestamp_ms=now_ms, attributes=8).encode())
+    responses["stored"] = [
+        batch.get("attributes", 0) for batch in lab.plain({"records": _fetch(lab, topic)})["records"]
+    ]
+    return responses
 
 
 @probe()
-def timestamps_by_default(lab: Lab) -> Answer:
+def timestamps_by_default(lab: Lab) -> Observation:
     now_ms = time.time_ns() // 1_000_000
     topic = lab.topic("time-default")
     times_ms = {"old": 0, "soon": now_ms + 3_000_000, "later": now_ms + 4_200_000}
@@ -321,7 +323,7 @@ def timestamps_by_default(lab: Lab) -> Answer:
 
 
 @probe(each=["compact", "compact,delete"])
-def keys_of_a_compacted_topic(lab: Lab, policy: str) -> Answer:
+def keys_of_a_compacted_topic(lab: Lab, policy: str) -> Observation:
     topic = lab.topic(f"policy-{len(policy)}", cleanup_policy=policy)
     some = (Record(key=b"k"), Record(key=None), Record(key=b""), Record(key=None))
     return {
@@ -334,9 +336,9 @@ def keys_of_a_compacted_topic(lab: Lab, policy: str) -> Answer:
 
 
 @probe(each=["__consumer_offsets", "__transaction_state"])
-def internal_topic(lab: Lab, topic: str) -> Answer:
+def internal_topic(lab: Lab, topic: str) -> Observation:
     Transactional(lab, lab.name("maker-of-the-topic")).init()
-    return lab.ask(ApiKey.PRODUCE, request(lab, topic, ONE, version=12), version=12)
+    return lab.request(ApiKey.PRODUCE, request(lab, topic, ONE, version=12), version=12)
 
 
 class Producer:
@@ -348,7 +350,7 @@ class Producer:
             ApiKey.INIT_PRODUCER_ID, InitProducerIdRequest(transaction_timeout_ms=-1)
         ).producer_id
 
-    def send(self, sequence: int, *, count: int = 1, epoch: int = 0) -> Answer:
+    def send(self, sequence: int, *, count: int = 1, epoch: int = 0) -> Observation:
         batch = Batch(
             records=values(*[b"x"] * count), producer_id=self.producer_id, producer_epoch=epoch, base_sequence=sequence
         )
@@ -356,7 +358,7 @@ class Producer:
 
 
 @probe()
-def sequence_numbers(lab: Lab) -> Answer:
+def sequence_numbers(lab: Lab) -> Observation:
     producer = Producer(lab, lab.topic("sequences"))
     return [
         ["0", producer.send(0)],
@@ -378,12 +380,12 @@ def sequence_numbers(lab: Lab) -> Answer:
 
 
 @probe()
-def sequence_of_an_unknown_producer(lab: Lab) -> Answer:
+def sequence_of_an_unknown_producer(lab: Lab) -> Observation:
     return Producer(lab, lab.topic("unknown-producer")).send(5)
 
 
 @probe()
-def sequence_wraps(lab: Lab) -> Answer:
+def sequence_wraps(lab: Lab) -> Observation:
     producer = Producer(lab, lab.topic("wraps"))
     first = producer.send(2147483646)
     return [first, producer.send(2147483646, count=3), producer.send(1)]

@@ -23,7 +23,7 @@ from ottla._protocol.messages.share_fetch import (
 from ottla._protocol.versions import ApiKey
 from ottla.errors import ErrorCode
 from tests.golden.batch import Batch, values
-from tests.golden.lab import Answer, Lab, probe
+from tests.golden.lab import Lab, Observation, probe
 from tests.golden.probes.share_groups import Group
 from tests.golden.probes.transactional_writes import Transactional
 from tests.golden.wire import CLOSED
@@ -60,12 +60,14 @@ class Sharing:
         self.group.wait_for_states(partitions)
         self.first.beat()
 
-    def configure(self, **configs: str) -> Answer:
+    def configure(self, **configs: str) -> Observation:
         rows = tuple(AlterableConfig(name=k.replace("_", "."), value=v) for k, v in configs.items())
         resource = AlterConfigsResource(resource_type=GROUP_CONFIG, resource_name=self.group_id, configs=rows)
-        answer = self.lab.ask(ApiKey.INCREMENTAL_ALTER_CONFIGS, IncrementalAlterConfigsRequest(resources=(resource,)))
+        response = self.lab.request(
+            ApiKey.INCREMENTAL_ALTER_CONFIGS, IncrementalAlterConfigsRequest(resources=(resource,))
+        )
         self.lab.settle()
-        return answer
+        return response
 
     def produce(self, *counts: int, partition: int = 0) -> None:
         self.lab.produce(self.topic, *(batch_of(count) for count in counts), partition=partition)
@@ -86,16 +88,16 @@ class Member:
         self.connection = sharing.lab.connect()
         self.epoch = 0
 
-    def beat(self) -> Answer:
+    def beat(self) -> Observation:
         return self.sharing.group.beat(self.member_id, 1)
 
     def call(self, api: ApiKey, message: Any, version: int) -> Any:
-        answer = self.connection.call(api, version, message)
-        if answer.error_code is ErrorCode.NONE and message.share_session_epoch == self.epoch:
+        response = self.connection.call(api, version, message)
+        if response.error_code is ErrorCode.NONE and message.share_session_epoch == self.epoch:
             self.epoch += 1
-        return answer
+        return response
 
-    def ask(self, api: ApiKey, message: Any, version: int) -> Answer:
+    def observe(self, api: ApiKey, message: Any, version: int) -> Observation:
         try:
             return self.sharing.lab.plain(self.call(api, message, version))
         except ClosedByBroker:
@@ -127,8 +129,8 @@ class Member:
         }
         return ShareFetchRequest(share_session_epoch=epoch, **given | fields)
 
-    def fetch(self, *acknowledged: tuple[int, ...], version: int = 2, **fields: Any) -> Answer:
-        return self.ask(ApiKey.SHARE_FETCH, self.request(*acknowledged, **fields), version)
+    def fetch(self, *acknowledged: tuple[int, ...], version: int = 2, **fields: Any) -> Observation:
+        return self.observe(ApiKey.SHARE_FETCH, self.request(*acknowledged, **fields), version)
 
     def acquire(self, *acknowledged: tuple[int, ...], **fields: Any) -> list[Range] | str:
         """Return the acquired (first offset, last offset, delivery count) ranges of partition 0, or the error."""
@@ -157,7 +159,7 @@ class Member:
         partition: int = 0,
         version: int = 2,
         **fields: Any,
-    ) -> Answer:
+    ) -> Observation:
         if epoch is None:
             epoch = self.epoch
         batches = tuple(
@@ -172,22 +174,22 @@ class Member:
             "topics": (topic,),
         } | fields
         request = share_acknowledge.ShareAcknowledgeRequest(share_session_epoch=epoch, **given)
-        return self.ask(ApiKey.SHARE_ACKNOWLEDGE, request, version)
+        return self.observe(ApiKey.SHARE_ACKNOWLEDGE, request, version)
 
     def error(self, *acknowledged: tuple[int, ...], **fields: Any) -> str:
         """Return the acknowledgement's outcome as one word."""
-        answer = self.acknowledge(*acknowledged, **fields)
-        if isinstance(answer, str):
-            return answer
-        if "error_code" in answer:
-            return f"all: {answer['error_code']}"
-        (topic,) = answer["responses"]
+        response = self.acknowledge(*acknowledged, **fields)
+        if isinstance(response, str):
+            return response
+        if "error_code" in response:
+            return f"all: {response['error_code']}"
+        (topic,) = response["responses"]
         (partition,) = topic["partitions"]
         return str(partition.get("error_code", "NONE"))
 
 
 @probe(each=[1, 2])
-def each_version(lab: Lab, version: int) -> Answer:
+def each_version(lab: Lab, version: int) -> Observation:
     sharing = Sharing(lab, f"version-{version}", 3, 2)
     member = sharing.first
     return {
@@ -201,7 +203,7 @@ def each_version(lab: Lab, version: int) -> Answer:
 
 
 @probe()
-def sessions(lab: Lab) -> Answer:
+def sessions(lab: Lab) -> Observation:
     sharing = Sharing(lab, "sessions", 3, partitions=2)
     member = sharing.first
     found = {
@@ -223,7 +225,7 @@ def sessions(lab: Lab) -> Answer:
 
 
 @probe()
-def requests_without_sense(lab: Lab) -> Answer:
+def requests_without_sense(lab: Lab) -> Observation:
     sharing = Sharing(lab, "senseless", 3)
     member = sharing.first
     found = {
@@ -263,7 +265,7 @@ def requests_without_sense(lab: Lab) -> Answer:
 
 
 @probe()
-def a_group_that_is_not_there(lab: Lab) -> Answer:
+def a_group_that_is_not_there(lab: Lab) -> Observation:
     """Fetch as a member of an unknown group, without a prior heartbeat."""
     sharing = Sharing(lab, "there", 3)
     member = sharing.first
@@ -271,7 +273,7 @@ def a_group_that_is_not_there(lab: Lab) -> Answer:
 
 
 @probe()
-def acquired_batches(lab: Lab) -> Answer:
+def acquired_batches(lab: Lab) -> Observation:
     """How the record limit and batch size bound what is acquired, in both modes (KIP-1206)."""
     found = {}
     for name, fields in {
@@ -293,10 +295,10 @@ def acquired_batches(lab: Lab) -> Answer:
 
 
 @probe()
-def acknowledgements(lab: Lab) -> Answer:
+def acknowledgements(lab: Lab) -> Observation:
     sharing = Sharing(lab, "acks", 10)
     one = sharing.first
-    found: dict[str, Answer] = {"all": one.acquire()}
+    found: dict[str, Observation] = {"all": one.acquire()}
     found["backwards"] = one.error((3, 2, ACCEPT))
     found["no type"] = one.error((0, 2))
     found["too few types"] = one.error((0, 2, ACCEPT, ACCEPT))
@@ -330,11 +332,11 @@ def acknowledgements(lab: Lab) -> Answer:
 
 
 @probe()
-def renewals(lab: Lab) -> Answer:
+def renewals(lab: Lab) -> Observation:
     sharing = Sharing(lab, "renewals", 10)
     one = sharing.first
     nothing = {"max_bytes": 0, "max_records": 0, "min_bytes": 0, "max_wait_ms": 0}
-    found: dict[str, Answer] = {"all": one.acquire()}
+    found: dict[str, Observation] = {"all": one.acquire()}
     found["unannounced"] = one.error((0, 0, RENEW))
     found["announced"] = one.error((0, 0, RENEW), is_renew_ack=True)
     found["beside others"] = one.error((0, 2, RENEW, ACCEPT, RELEASE), is_renew_ack=True)
@@ -355,11 +357,11 @@ def renewals(lab: Lab) -> Answer:
 
 
 @probe()
-def overlapping_renewals(lab: Lab) -> Answer:
+def overlapping_renewals(lab: Lab) -> Observation:
     """An offset listed twice, once or twice with RENEW. Each case uses a fresh batch."""
     sharing = Sharing(lab, "overlaps", 5, 5, 5, 5, 5, 5, 5)
     one = sharing.first
-    found: dict[str, Answer] = {"all": one.acquire()}
+    found: dict[str, Observation] = {"all": one.acquire()}
     pairs: tuple[tuple[str, int, int], ...] = (
         ("renewed twice", RENEW, RENEW),
         ("renewed and accepted", RENEW, ACCEPT),
@@ -378,11 +380,11 @@ def overlapping_renewals(lab: Lab) -> Answer:
 
 
 @probe()
-def partitions_that_nobody_fetched(lab: Lab) -> Answer:
+def partitions_never_fetched(lab: Lab) -> Observation:
     """Acknowledge records of existing partitions that the group has never read."""
     sharing = Sharing(lab, "unread", 3, partitions=3)
     one = sharing.first
-    found: dict[str, Answer] = {"of the first": one.acquire()}
+    found: dict[str, Observation] = {"of the first": one.acquire()}
     found["not in the session"] = one.acknowledge((0, 0, ACCEPT), partition=1)
     found["in a fetch"] = one.fetch((0, 0, ACCEPT), partitions=(2,), max_wait_ms=0)
     found["in a fetch, again"] = one.fetch((0, 0, ACCEPT), partitions=(2,), max_wait_ms=0)
@@ -392,7 +394,7 @@ def partitions_that_nobody_fetched(lab: Lab) -> Answer:
 
 
 @probe()
-def partitions_of_a_session(lab: Lab) -> Answer:
+def partitions_of_a_session(lab: Lab) -> Observation:
     """Partitions that are added and forgotten, and which of them a response includes."""
     sharing = Sharing(lab, "session", 1, partitions=3)
     for partition in (1, 2):
@@ -402,20 +404,20 @@ def partitions_of_a_session(lab: Lab) -> Answer:
         member.fetch(epoch=0, partitions=(partition,), max_wait_ms=5_000)
         member.fetch(epoch=-1)
 
-    def forget(*partitions: int) -> tuple[ForgottenTopic, ...]:
+    def forgotten_topics(*partitions: int) -> tuple[ForgottenTopic, ...]:
         return (ForgottenTopic(topic_id=sharing.topic_id, partitions=partitions),)
 
     member.epoch = 0
-    found: dict[str, Answer] = {
+    found: dict[str, Observation] = {
         "one": member.fetch(partitions=(1,)),
         "another": member.fetch(partitions=(2,)),
-        "both forgotten": member.fetch(partitions=(), forgotten_topics_data=forget(1, 2), max_wait_ms=0),
-        "forgotten again": member.fetch(partitions=(), forgotten_topics_data=forget(1), max_wait_ms=0),
+        "both forgotten": member.fetch(partitions=(), forgotten_topics_data=forgotten_topics(1, 2), max_wait_ms=0),
+        "forgotten again": member.fetch(partitions=(), forgotten_topics_data=forgotten_topics(1), max_wait_ms=0),
     }
     sharing.produce(1, partition=1)
     found["not in the session"] = member.fetch(partitions=(), max_wait_ms=0)
     found["acknowledged and forgotten"] = member.fetch(
-        (0, 0, ACCEPT), partitions=(1,), forgotten_topics_data=forget(1), max_wait_ms=0
+        (0, 0, ACCEPT), partitions=(1,), forgotten_topics_data=forgotten_topics(1), max_wait_ms=0
     )
     found["still not in the session"] = member.fetch(partitions=(), max_wait_ms=0)
     found["acknowledged, and so in it"] = member.fetch((1, 1, ACCEPT), partitions=(1,))
@@ -441,7 +443,7 @@ def write_transactions(lab: Lab, topic: str) -> None:
 
 
 @probe()
-def transactions(lab: Lab) -> Answer:
+def transactions(lab: Lab) -> Observation:
     """Aborted and open transactions, by both isolation levels."""
     found = {}
     for level in ("read_uncommitted", "read_committed"):
@@ -454,7 +456,7 @@ def transactions(lab: Lab) -> Answer:
 
 
 @probe()
-def throttled(lab: Lab) -> Answer:
+def throttled(lab: Lab) -> Observation:
     """Repeatedly redelivered records come in ever smaller portions, to isolate the bad one."""
     sharing = Sharing(lab, "throttled", 16, 4)
     member = sharing.first
@@ -469,11 +471,11 @@ def throttled(lab: Lab) -> Answer:
 
 
 @probe()
-def ends_of_sessions(lab: Lab) -> Answer:
+def ends_of_sessions(lab: Lab) -> Observation:
     """A member's records become available again when its session ends. Checks their delivery counts."""
     sharing = Sharing(lab, "ends", 4)
     one, two = sharing.first, sharing.enter()
-    found: dict[str, Answer] = {"first": one.acquire(), "second": two.acquire(wait_ms=0)}
+    found: dict[str, Observation] = {"first": one.acquire(), "second": two.acquire(wait_ms=0)}
     found["final"] = one.fetch((0, 0, ACCEPT), epoch=-1)
     found["after a final fetch"] = two.acquire()
     found["final acknowledgement"] = two.acknowledge((1, 3, RELEASE), epoch=-1)
@@ -488,11 +490,11 @@ def ends_of_sessions(lab: Lab) -> Answer:
 
 
 @probe()
-def deliveries(lab: Lab) -> Answer:
+def deliveries(lab: Lab) -> Observation:
     """Release a record up to its delivery limit, and check the coordinator's state."""
     sharing = Sharing(lab, "deliveries", 2)
     member = sharing.first
-    found: dict[str, Answer] = {"offsets before": sharing.group.offsets()}
+    found: dict[str, Observation] = {"offsets before": sharing.group.offsets()}
     found["acquired"] = member.acquire()
     found["offsets while acquired"] = sharing.group.offsets()
     member.error((0, 0, ACCEPT), (1, 1, RELEASE))
@@ -512,13 +514,13 @@ def deliveries(lab: Lab) -> Answer:
 
 
 @probe()
-def limits(lab: Lab) -> Answer:
+def limits(lab: Lab) -> Observation:
     """Records in flight and locks that time out."""
     sharing = Sharing(
         lab, "limits", *([50] * 5), share_partition_max_record_locks="100", share_record_lock_duration_ms="15000"
     )
     one, two = sharing.first, sharing.enter()
-    found: dict[str, Answer] = {"first": one.acquire(), "lock": one.fetch(max_wait_ms=0)}
+    found: dict[str, Observation] = {"first": one.acquire(), "lock": one.fetch(max_wait_ms=0)}
     found["no more"] = two.acquire(wait_ms=500)
     one.error((0, 19, ACCEPT))
     found["some more"] = two.acquire()

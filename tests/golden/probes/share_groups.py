@@ -36,7 +36,7 @@ from ottla._protocol.messages.share_group_heartbeat import ShareGroupHeartbeatRe
 from ottla._protocol.messages.sync_group import SyncGroupRequest
 from ottla._protocol.messages.update_features import FeatureUpdateKey, UpdateFeaturesRequest
 from ottla._protocol.versions import ApiKey
-from tests.golden.lab import Answer, Lab, probe, versions
+from tests.golden.lab import Lab, Observation, probe, versions
 from tests.golden.probes.commits import commit, fetch
 from tests.golden.probes.groups import join_request, stable
 
@@ -51,18 +51,18 @@ class Group:
         self.lab, self.group = lab, lab.name(f"shared-{stem}")
         self.topic = lab.topic("shared", partitions=3)
 
-    def beat(self, member_id: str, epoch: int, **fields: Any) -> Answer:
+    def beat(self, member_id: str, epoch: int, **fields: Any) -> Observation:
         given: dict[str, Any] = {"group_id": self.group} | fields
         request = ShareGroupHeartbeatRequest(member_id=member_id, member_epoch=epoch, **given)
-        return self.lab.ask(ApiKey.SHARE_GROUP_HEARTBEAT, request)
+        return self.lab.request(ApiKey.SHARE_GROUP_HEARTBEAT, request)
 
-    def enter(self, member_id: str, *topics: str, **fields: Any) -> Answer:
+    def enter(self, member_id: str, *topics: str, **fields: Any) -> Observation:
         return self.beat(member_id, 0, **{"subscribed_topic_names": topics or (self.topic,)} | fields)
 
-    def describe(self, group_id: str | None = None) -> Answer:
+    def describe(self, group_id: str | None = None) -> Observation:
         """Describe the group, with members in a fixed order."""
         request = ShareGroupDescribeRequest(group_ids=(self.group if group_id is None else group_id,))
-        (found,) = self.lab.ask(ApiKey.SHARE_GROUP_DESCRIBE, request)["groups"]
+        (found,) = self.lab.request(ApiKey.SHARE_GROUP_DESCRIBE, request)["groups"]
         found.get("members", []).sort(key=lambda member: member["member_id"])
         return found
 
@@ -78,42 +78,44 @@ class Group:
             time.sleep(0.05)
         raise AssertionError("the states do not begin")
 
-    def offsets(self, *partitions: int, topic: str | None = None, version: int = 1) -> Answer:
+    def offsets(self, *partitions: int, topic: str | None = None, version: int = 1) -> Observation:
         """Return the offsets of the given partitions, or of all."""
         topics = None
         if partitions:
             topics = (DescribeShareGroupOffsetsRequestTopic(topic_name=topic or self.topic, partitions=partitions),)
         request = DescribeShareGroupOffsetsRequestGroup(group_id=self.group, topics=topics)
         message = DescribeShareGroupOffsetsRequest(groups=(request,))
-        found = self.lab.ask(ApiKey.DESCRIBE_SHARE_GROUP_OFFSETS, message, version=version)
+        found = self.lab.request(ApiKey.DESCRIBE_SHARE_GROUP_OFFSETS, message, version=version)
         for group in found["groups"]:
             for one in group.get("topics", ()):
                 one["partitions"].sort(key=lambda partition: partition.get("partition_index", 0))
         return found
 
-    def alter(self, offset: int, *partitions: int, topic: str | None = None, group_id: str | None = None) -> Answer:
+    def alter(
+        self, offset: int, *partitions: int, topic: str | None = None, group_id: str | None = None
+    ) -> Observation:
         moved = tuple(
             AlterShareGroupOffsetsRequestPartition(partition_index=i, start_offset=offset) for i in partitions
         )
         topics = (AlterShareGroupOffsetsRequestTopic(topic_name=topic or self.topic, partitions=moved),)
         request = AlterShareGroupOffsetsRequest(group_id=self.group if group_id is None else group_id, topics=topics)
-        return self.lab.ask(ApiKey.ALTER_SHARE_GROUP_OFFSETS, request)
+        return self.lab.request(ApiKey.ALTER_SHARE_GROUP_OFFSETS, request)
 
-    def delete_offsets(self, *topics: str, group_id: str | None = None) -> Answer:
+    def delete_offsets(self, *topics: str, group_id: str | None = None) -> Observation:
         named = tuple(DeleteShareGroupOffsetsRequestTopic(topic_name=topic) for topic in topics)
         request = DeleteShareGroupOffsetsRequest(group_id=self.group if group_id is None else group_id, topics=named)
-        return self.lab.ask(ApiKey.DELETE_SHARE_GROUP_OFFSETS, request)
+        return self.lab.request(ApiKey.DELETE_SHARE_GROUP_OFFSETS, request)
 
-    def delete(self) -> Answer:
-        return self.lab.ask(ApiKey.DELETE_GROUPS, DeleteGroupsRequest(groups_names=(self.group,)))
+    def delete(self) -> Observation:
+        return self.lab.request(ApiKey.DELETE_GROUPS, DeleteGroupsRequest(groups_names=(self.group,)))
 
-    def listed(self, **filters: Any) -> Answer:
-        found = self.lab.ask(ApiKey.LIST_GROUPS, ListGroupsRequest(**filters))
+    def listed(self, **filters: Any) -> Observation:
+        found = self.lab.request(ApiKey.LIST_GROUPS, ListGroupsRequest(**filters))
         return [group for group in found.get("groups", ()) if group.get("group_id") == self.lab.plain(self.group)]
 
 
 @probe()
-def requests_without_sense(lab: Lab) -> Answer:
+def requests_without_sense(lab: Lab) -> Observation:
     group = Group(lab, "senseless")
     return {
         "no group": group.enter("a", group_id=""),
@@ -132,11 +134,11 @@ def requests_without_sense(lab: Lab) -> Answer:
 
 
 @probe()
-def life_of_a_group(lab: Lab) -> Answer:
+def life_of_a_group(lab: Lab) -> Observation:
     group = Group(lab, "life")
-    answers = {"join": group.enter("a")}
+    responses = {"join": group.enter("a")}
     group.wait_for_states()
-    answers |= {
+    responses |= {
         "assigned": group.beat("a", 2),
         "nothing new": group.beat("a", 3),
         "whole again": group.beat("a", 3, subscribed_topic_names=(group.topic,)),
@@ -154,51 +156,51 @@ def life_of_a_group(lab: Lab) -> Answer:
         "listed in a state": [group.listed(states_filter=("Stable",)), group.listed(states_filter=("Empty",))],
     }
     time.sleep(1.1)
-    answers["second"] = group.enter("b", rack_id="r")
-    answers["first with a second"] = group.beat("a", 3)
-    answers["both"] = group.describe()
-    answers["leave"] = group.beat("a", -1)
-    answers["leave again"] = group.beat("a", -1)
-    answers["leave, the last one"] = group.beat("b", -1)
-    answers["empty"] = group.describe()
-    answers["delete"] = group.delete()
-    answers["deleted"] = [group.describe(), group.offsets(), group.offsets(0), group.delete()]
-    return answers
+    responses["second"] = group.enter("b", rack_id="r")
+    responses["first with a second"] = group.beat("a", 3)
+    responses["both"] = group.describe()
+    responses["leave"] = group.beat("a", -1)
+    responses["leave again"] = group.beat("a", -1)
+    responses["leave, the last one"] = group.beat("b", -1)
+    responses["empty"] = group.describe()
+    responses["delete"] = group.delete()
+    responses["deleted"] = [group.describe(), group.offsets(), group.offsets(0), group.delete()]
+    return responses
 
 
 @probe()
-def other_protocols(lab: Lab) -> Answer:
+def other_protocols(lab: Lab) -> Observation:
     """Consumer group requests sent to a share group, and the reverse."""
     group = Group(lab, "others")
     group.enter("a")
     group.wait_for_states()
     name = group.group
 
-    def ask(api: ApiKey, message: Any, version: int | None = None) -> Answer:
-        return lab.ask(api, message, version=version)
+    def send(api: ApiKey, message: Any, version: int | None = None) -> Observation:
+        return lab.request(api, message, version=version)
 
-    def all_of_them() -> Answer:
+    def all_of_them() -> Observation:
         partition = OffsetDeleteRequestPartition(partition_index=0)
         topic = OffsetDeleteRequestTopic(name=group.topic, partitions=(partition,))
         return {
-            "join": ask(ApiKey.JOIN_GROUP, join_request(name), 9),
-            "join as somebody": ask(ApiKey.JOIN_GROUP, join_request(name, member_id="a"), 9),
-            "sync": ask(ApiKey.SYNC_GROUP, SyncGroupRequest(group_id=name, generation_id=1, member_id="a"), 4),
-            "heartbeat": ask(ApiKey.HEARTBEAT, HeartbeatRequest(group_id=name, generation_id=1, member_id="a"), 4),
-            "leave": ask(
+            "join": send(ApiKey.JOIN_GROUP, join_request(name), 9),
+            "join as somebody": send(ApiKey.JOIN_GROUP, join_request(name, member_id="a"), 9),
+            "sync": send(ApiKey.SYNC_GROUP, SyncGroupRequest(group_id=name, generation_id=1, member_id="a"), 4),
+            "heartbeat": send(ApiKey.HEARTBEAT, HeartbeatRequest(group_id=name, generation_id=1, member_id="a"), 4),
+            "leave": send(
                 ApiKey.LEAVE_GROUP, LeaveGroupRequest(group_id=name, members=(MemberIdentity(member_id="a"),)), 5
             ),
             "commit": commit(lab, name, group.topic, 4),
             "commit as a member": commit(lab, name, group.topic, 4, member_id="a", generation_id_or_member_epoch=2),
             "fetch": fetch(lab, name, group.topic),
-            "delete offsets": ask(ApiKey.OFFSET_DELETE, OffsetDeleteRequest(group_id=name, topics=(topic,))),
+            "delete offsets": send(ApiKey.OFFSET_DELETE, OffsetDeleteRequest(group_id=name, topics=(topic,))),
             "describe": [
-                ask(ApiKey.DESCRIBE_GROUPS, DescribeGroupsRequest(groups=(name,)), version) for version in (5, 6)
+                send(ApiKey.DESCRIBE_GROUPS, DescribeGroupsRequest(groups=(name,)), version) for version in (5, 6)
             ],
-            "describe as consumers": ask(
+            "describe as consumers": send(
                 ApiKey.CONSUMER_GROUP_DESCRIBE, ConsumerGroupDescribeRequest(group_ids=(name,))
             ),
-            "consumer": ask(
+            "consumer": send(
                 ApiKey.CONSUMER_GROUP_HEARTBEAT,
                 ConsumerGroupHeartbeatRequest(
                     group_id=name,
@@ -211,26 +213,26 @@ def other_protocols(lab: Lab) -> Answer:
             ),
         }
 
-    answers = {"in use": all_of_them()}
+    responses = {"in use": all_of_them()}
     group.beat("a", -1)
-    answers["empty"] = all_of_them()
+    responses["empty"] = all_of_them()
     classic = lab.name("shared-classic")
     stable(lab, "shared-classic")
-    answers["classic"] = {
+    responses["classic"] = {
         "heartbeat": group.enter("a", group_id=classic),
         "leave": group.beat("a", -1, group_id=classic),
         "describe": group.describe(classic),
         "alter": group.alter(3, 0, group_id=classic),
         "delete offsets": group.delete_offsets(group.topic, group_id=classic),
     }
-    return answers
+    return responses
 
 
 @probe(each=versions(ApiKey.DESCRIBE_SHARE_GROUP_OFFSETS))
-def offsets(lab: Lab, version: int) -> Answer:
+def offsets(lab: Lab, version: int) -> Observation:
     group = Group(lab, f"offsets-{version}")
     nowhere = lab.name("nowhere")
-    answers = {
+    responses = {
         "unknown": group.offsets(version=version),
         "unknown, some": group.offsets(0, version=version),
         "delete unknown": group.delete_offsets(group.topic),
@@ -241,17 +243,17 @@ def offsets(lab: Lab, version: int) -> Answer:
         "begun by that": group.describe(),
     }
     group.wait_for_states(1)
-    answers |= {
+    responses |= {
         "altered": group.offsets(version=version),
         "some": group.offsets(0, 1, version=version),
         "of an unknown topic": group.offsets(0, topic=nowhere, version=version),
         "alter again": group.alter(2, 0),
     }
     time.sleep(1)
-    answers |= {
+    responses |= {
         "altered again": group.offsets(0, version=version),
         "delete": group.delete_offsets(group.topic, nowhere),
         "delete again": group.delete_offsets(group.topic),
         "deleted": [group.offsets(version=version), group.offsets(0, version=version)],
     }
-    return answers
+    return responses

@@ -14,7 +14,7 @@ from ottla._protocol.messages import (
 )
 from ottla._protocol.messages.find_coordinator import FindCoordinatorRequest
 from ottla._protocol.versions import ApiKey
-from tests.golden.lab import Answer, Lab, probe
+from tests.golden.lab import Lab, Observation, probe
 
 NOWHERE = uuid.UUID(int=78)
 
@@ -32,16 +32,16 @@ class States:
                 break
             lab.settle()
 
-    def ask(self, api: ApiKey, message: Any, **options: Any) -> Answer:
+    def request(self, api: ApiKey, message: Any, **options: Any) -> Observation:
         for _ in range(100):
-            answer = self.lab.ask(api, message, **options)
-            codes = [p.get("error_code") for t in answer.get("results", ()) for p in t["partitions"]]
+            response = self.lab.request(api, message, **options)
+            codes = [p.get("error_code") for t in response.get("results", ()) for p in t["partitions"]]
             if not {"COORDINATOR_LOAD_IN_PROGRESS", "NOT_COORDINATOR", "COORDINATOR_NOT_AVAILABLE"} & set(codes):
-                return in_order(answer)
+                return in_order(response)
             self.lab.settle()
-        return answer
+        return response
 
-    def initialize(self, *partitions: int, start: int = 5, epoch: int = 0, **fields: Any) -> Answer:
+    def initialize(self, *partitions: int, start: int = 5, epoch: int = 0, **fields: Any) -> Observation:
         rows = tuple(
             initialize_share_group_state.PartitionData(partition=i, state_epoch=epoch, start_offset=start)
             for i in partitions
@@ -49,13 +49,13 @@ class States:
         topics = (initialize_share_group_state.InitializeStateData(topic_id=self.topic_id, partitions=rows),)
         given = {"group_id": self.group, "topics": topics} | fields
         request = initialize_share_group_state.InitializeShareGroupStateRequest(**given)
-        return self.ask(ApiKey.INITIALIZE_SHARE_GROUP_STATE, request)
+        return self.request(ApiKey.INITIALIZE_SHARE_GROUP_STATE, request)
 
-    def read(self, *partitions: int, leader: int = 0, **fields: Any) -> Answer:
+    def read(self, *partitions: int, leader: int = 0, **fields: Any) -> Observation:
         rows = tuple(read_share_group_state.PartitionData(partition=i, leader_epoch=leader) for i in partitions)
         topics = (read_share_group_state.ReadStateData(topic_id=self.topic_id, partitions=rows),)
         given = {"group_id": self.group, "topics": topics} | fields
-        return self.ask(ApiKey.READ_SHARE_GROUP_STATE, read_share_group_state.ReadShareGroupStateRequest(**given))
+        return self.request(ApiKey.READ_SHARE_GROUP_STATE, read_share_group_state.ReadShareGroupStateRequest(**given))
 
     def write(
         self,
@@ -66,7 +66,7 @@ class States:
         start: int = -1,
         complete: int = 0,
         **fields: Any,
-    ) -> Answer:
+    ) -> Observation:
         row = write_share_group_state.PartitionData(
             partition=partition,
             state_epoch=epoch,
@@ -82,32 +82,34 @@ class States:
         )
         topics = (write_share_group_state.WriteStateData(topic_id=self.topic_id, partitions=(row,)),)
         given = {"group_id": self.group, "topics": topics} | fields
-        return self.ask(ApiKey.WRITE_SHARE_GROUP_STATE, write_share_group_state.WriteShareGroupStateRequest(**given))
+        return self.request(
+            ApiKey.WRITE_SHARE_GROUP_STATE, write_share_group_state.WriteShareGroupStateRequest(**given)
+        )
 
-    def delete(self, *partitions: int, **fields: Any) -> Answer:
+    def delete(self, *partitions: int, **fields: Any) -> Observation:
         rows = tuple(delete_share_group_state.PartitionData(partition=i) for i in partitions)
         topics = (delete_share_group_state.DeleteStateData(topic_id=self.topic_id, partitions=rows),)
         given = {"group_id": self.group, "topics": topics} | fields
         request = delete_share_group_state.DeleteShareGroupStateRequest(**given)
-        return self.ask(ApiKey.DELETE_SHARE_GROUP_STATE, request)
+        return self.request(ApiKey.DELETE_SHARE_GROUP_STATE, request)
 
-    def summary(self, *partitions: int, version: int = 1, **fields: Any) -> Answer:
+    def summary(self, *partitions: int, version: int = 1, **fields: Any) -> Observation:
         rows = tuple(read_share_group_state_summary.PartitionData(partition=i, leader_epoch=-1) for i in partitions)
         topics = (read_share_group_state_summary.ReadStateSummaryData(topic_id=self.topic_id, partitions=rows),)
         given = {"group_id": self.group, "topics": topics} | fields
         request = read_share_group_state_summary.ReadShareGroupStateSummaryRequest(**given)
-        return self.ask(ApiKey.READ_SHARE_GROUP_STATE_SUMMARY, request, version=version)
+        return self.request(ApiKey.READ_SHARE_GROUP_STATE_SUMMARY, request, version=version)
 
 
-def in_order(answer: Answer) -> Answer:
+def in_order(response: Observation) -> Observation:
     """Sort the partitions, which Kafka returns in hash order."""
-    for topic in answer.get("results", ()):
+    for topic in response.get("results", ()):
         topic["partitions"].sort(key=lambda partition: partition.get("partition", 0))
-    return answer
+    return response
 
 
 @probe()
-def requests_without_content(lab: Lab) -> Answer:
+def requests_without_content(lab: Lab) -> Observation:
     states = States(lab, "contentless")
     empty = {
         "initialize": states.initialize(),
@@ -127,7 +129,7 @@ def requests_without_content(lab: Lab) -> Answer:
 
 
 @probe()
-def partitions_that_do_not_exist(lab: Lab) -> Answer:
+def partitions_that_do_not_exist(lab: Lab) -> Observation:
     states = States(lab, "missing")
     found = {
         "initialize": states.initialize(0, 3, -1),
@@ -136,21 +138,21 @@ def partitions_that_do_not_exist(lab: Lab) -> Answer:
         "delete": states.delete(0, 3, -1),
         "summary": states.summary(0, 3, -1),
     }
-    answers = {"partitions": found}
+    responses = {"partitions": found}
     for name, topic_id in (("topic", NOWHERE), ("zero", None)):
         states.topic_id = topic_id
-        answers[name] = {
+        responses[name] = {
             "initialize": states.initialize(0),
             "read": states.read(0),
             "write": states.write(0),
             "delete": states.delete(0),
             "summary": states.summary(0),
         }
-    return answers
+    return responses
 
 
 @probe()
-def life_of_a_state(lab: Lab) -> Answer:
+def life_of_a_state(lab: Lab) -> Observation:
     states = States(lab, "life")
     return {
         "read before": states.read(0),
@@ -178,7 +180,7 @@ def life_of_a_state(lab: Lab) -> Answer:
 
 
 @probe()
-def epochs(lab: Lab) -> Answer:
+def epochs(lab: Lab) -> Observation:
     states = States(lab, "epochs")
     return {
         "begin": states.initialize(0, epoch=3),
@@ -204,7 +206,7 @@ def epochs(lab: Lab) -> Answer:
 
 
 @probe()
-def keys_of_share_partitions(lab: Lab) -> Answer:
+def keys_of_share_partitions(lab: Lab) -> Observation:
     keys = ("g", "g:t:0", "g:AAAAAAAAAAAAAAAAAAAAAA:x", "a:b:AAAAAAAAAAAAAAAAAAAAAA:0", ":AAAAAAAAAAAAAAAAAAAAAA:0", "")
     request = FindCoordinatorRequest(key_type=2, coordinator_keys=keys)
-    return {version: lab.ask(ApiKey.FIND_COORDINATOR, request, version=version) for version in (4, 6)}
+    return {version: lab.request(ApiKey.FIND_COORDINATOR, request, version=version) for version in (4, 6)}

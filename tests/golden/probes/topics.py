@@ -18,14 +18,14 @@ from ottla._protocol.messages.create_topics import (
 )
 from ottla._protocol.messages.delete_topics import DeleteTopicsRequest, DeleteTopicState
 from ottla._protocol.versions import ApiKey
-from tests.golden.lab import Answer, Lab, probe, versions
+from tests.golden.lab import Lab, Observation, probe, versions
 
 
-def create(lab: Lab, *topics: CreatableTopic, version: int = 7, **fields: Any) -> Answer:
-    answer = lab.ask(ApiKey.CREATE_TOPICS, CreateTopicsRequest(topics=topics, **fields), version=version)
-    for topic in answer["topics"]:
+def create(lab: Lab, *topics: CreatableTopic, version: int = 7, **fields: Any) -> Observation:
+    response = lab.request(ApiKey.CREATE_TOPICS, CreateTopicsRequest(topics=topics, **fields), version=version)
+    for topic in response["topics"]:
         topic.pop("configs", None)  # covered by a dedicated probe
-    return answer
+    return response
 
 
 def wanted(name: str, partitions: int = 1, replication_factor: int = 1, **configs: str | None) -> CreatableTopic:
@@ -53,7 +53,7 @@ def node_id(lab: Lab) -> int:
 
 
 @probe(each=versions(ApiKey.CREATE_TOPICS))
-def new_topic(lab: Lab, version: int) -> Answer:
+def new_topic(lab: Lab, version: int) -> Observation:
     name = lab.name(f"new-{version}")
     return [
         create(lab, wanted(name), version=version, validate_only=True),
@@ -64,18 +64,18 @@ def new_topic(lab: Lab, version: int) -> Answer:
 
 
 @probe(each=[2, 3, 4, 7])
-def default_counts(lab: Lab, version: int) -> Answer:
+def default_counts(lab: Lab, version: int) -> Observation:
     """-1 stands for the broker's default from version 4 on."""
     return create(lab, wanted(lab.name(f"default-{version}"), -1, -1), version=version)
 
 
 @probe(each=["", ".", "..", "a b", "ä", "a/b", "x" * 249, "x" * 250, "__cluster_metadata", "a\0b"])
-def names(lab: Lab, name: str) -> Answer:
+def names(lab: Lab, name: str) -> Observation:
     return create(lab, wanted(name), validate_only=True)
 
 
 @probe()
-def names_that_collide(lab: Lab) -> Answer:
+def names_that_collide(lab: Lab) -> Observation:
     stem = lab.name("collide")
     return [
         create(lab, wanted(stem + ".a")),
@@ -85,17 +85,17 @@ def names_that_collide(lab: Lab) -> Answer:
 
 
 @probe(each=[0, -1, -2, 10_001, 2147483647])
-def partition_counts(lab: Lab, count: int) -> Answer:
+def partition_counts(lab: Lab, count: int) -> Observation:
     return create(lab, wanted(lab.name("count"), count), validate_only=True)
 
 
 @probe(each=[0, -1, -2, 2, 32767])
-def replication_factors(lab: Lab, factor: int) -> Answer:
+def replication_factors(lab: Lab, factor: int) -> Observation:
     return create(lab, wanted(lab.name("factor"), 1, factor), validate_only=True)
 
 
 @probe()
-def same_name_twice(lab: Lab) -> Answer:
+def same_name_twice(lab: Lab) -> Observation:
     name = lab.name("twice")
     return [
         create(lab, wanted(name), wanted(name), wanted(name + "-other")),
@@ -104,28 +104,28 @@ def same_name_twice(lab: Lab) -> Answer:
 
 
 @probe()
-def manual_assignment(lab: Lab) -> Answer:
+def manual_assignment(lab: Lab) -> Observation:
     own = node_id(lab)
 
-    def ask(*replicas: tuple[int, ...], **fields: int) -> Answer:
+    def send(*replicas: tuple[int, ...], **fields: int) -> Observation:
         return create(lab, assigned(lab.name("manual"), *replicas, **fields), validate_only=True)
 
     return {
-        "good": ask((own,), (own,)),
-        "with a count": ask((own,), partitions=1),
-        "with a factor": ask((own,), factor=1),
-        "with both": ask((own,), partitions=1, factor=1),
-        "from 1": ask((own,), first=1),
-        "unknown broker": ask((own + 7,)),
-        "broker twice": ask((own, own)),
-        "nobody": ask(()),
-        "different factors": ask((own,), (own, own + 1)),
-        "negative broker": ask((-1,)),
+        "good": send((own,), (own,)),
+        "with a count": send((own,), partitions=1),
+        "with a factor": send((own,), factor=1),
+        "with both": send((own,), partitions=1, factor=1),
+        "from 1": send((own,), first=1),
+        "unknown broker": send((own + 7,)),
+        "broker twice": send((own, own)),
+        "nobody": send(()),
+        "different factors": send((own,), (own, own + 1)),
+        "negative broker": send((-1,)),
     }
 
 
 @probe()
-def manual_assignment_of_one_partition_twice(lab: Lab) -> Answer:
+def manual_assignment_of_one_partition_twice(lab: Lab) -> Observation:
     entry = CreatableReplicaAssignment(partition_index=0, broker_ids=(node_id(lab),))
     topic = CreatableTopic(name=lab.name("m"), num_partitions=-1, replication_factor=-1, assignments=(entry, entry))
     return create(lab, topic, validate_only=True)
@@ -200,7 +200,7 @@ CONFIGS: list[tuple[str, str | None]] = [
 
 
 @probe(each=range(len(CONFIGS)))
-def config(lab: Lab, number: int) -> Answer:
+def config(lab: Lab, number: int) -> Observation:
     key, value = CONFIGS[number]
     topic = CreatableTopic(
         name=lab.name("config"),
@@ -208,12 +208,12 @@ def config(lab: Lab, number: int) -> Answer:
         replication_factor=1,
         configs=(CreatableTopicConfig(name=key, value=value),),
     )
-    answer = create(lab, topic, validate_only=True)["topics"][0]
-    return [f"{key}={value}", answer.get("error_code", "NONE")]
+    response = create(lab, topic, validate_only=True)["topics"][0]
+    return [f"{key}={value}", response.get("error_code", "NONE")]
 
 
 @probe()
-def configs_that_exclude_each_other(lab: Lab) -> Answer:
+def configs_that_exclude_each_other(lab: Lab) -> Observation:
     return [
         create(lab, wanted(lab.name("lag"), min_compaction_lag_ms="10", max_compaction_lag_ms="5"), validate_only=True),
         create(lab, wanted(lab.name("local"), retention_ms="10", local_retention_ms="50"), validate_only=True),
@@ -222,32 +222,32 @@ def configs_that_exclude_each_other(lab: Lab) -> Answer:
 
 
 @probe()
-def config_given_twice(lab: Lab) -> Answer:
+def config_given_twice(lab: Lab) -> Observation:
     entries = tuple(CreatableTopicConfig(name="retention.ms", value=value) for value in ("1000", "2000"))
     topic = CreatableTopic(name=lab.name("twice-config"), num_partitions=1, replication_factor=1, configs=entries)
     return create(lab, topic, validate_only=True)
 
 
 @probe(each=[5, 7])
-def configs_in_the_answer(lab: Lab, version: int) -> Answer:
+def configs_in_the_response(lab: Lab, version: int) -> Observation:
     topic = wanted(lab.name(f"with-configs-{version}"), retention_ms="1000", cleanup_policy="compact")
-    answer = lab.ask(ApiKey.CREATE_TOPICS, CreateTopicsRequest(topics=(topic,)), version=version)
-    configs = answer["topics"][0]["configs"]
+    response = lab.request(ApiKey.CREATE_TOPICS, CreateTopicsRequest(topics=(topic,)), version=version)
+    configs = response["topics"][0]["configs"]
     # Ignore min.insync.replicas, because its config source depends on the broker's configuration.
-    answer["topics"][0]["configs"] = [config for config in configs if config["name"] != "min.insync.replicas"]
-    return answer
+    response["topics"][0]["configs"] = [config for config in configs if config["name"] != "min.insync.replicas"]
+    return response
 
 
-def delete(lab: Lab, *names: str, version: int) -> Answer:
+def delete(lab: Lab, *names: str, version: int) -> Observation:
     if version >= 6:
         request = DeleteTopicsRequest(topics=tuple(DeleteTopicState(name=name) for name in names), timeout_ms=5000)
     else:
         request = DeleteTopicsRequest(topic_names=names, timeout_ms=5000)
-    return lab.ask(ApiKey.DELETE_TOPICS, request, version=version)
+    return lab.request(ApiKey.DELETE_TOPICS, request, version=version)
 
 
 @probe(each=versions(ApiKey.DELETE_TOPICS))
-def deletion(lab: Lab, version: int) -> Answer:
+def deletion(lab: Lab, version: int) -> Observation:
     topic = lab.topic(f"doomed-{version}")
     return {
         "absent": delete(lab, lab.name("absent"), version=version),
@@ -261,26 +261,26 @@ def deletion(lab: Lab, version: int) -> Answer:
 
 
 @probe()
-def deletion_by_id(lab: Lab) -> Answer:
+def deletion_by_id(lab: Lab) -> Observation:
     topic, other = lab.topic("doomed-by-id"), lab.topic("doomed-other")
     topic_id, other_id = lab.topic_id(topic), lab.topic_id(other)
 
-    def ask(*entries: DeleteTopicState) -> Answer:
-        return lab.ask(ApiKey.DELETE_TOPICS, DeleteTopicsRequest(topics=entries, timeout_ms=5000))
+    def send(*entries: DeleteTopicState) -> Observation:
+        return lab.request(ApiKey.DELETE_TOPICS, DeleteTopicsRequest(topics=entries, timeout_ms=5000))
 
     return {
-        "unknown": ask(DeleteTopicState(topic_id=uuid.UUID(int=0x44 << 64))),
-        "neither": ask(DeleteTopicState()),
-        "both": ask(DeleteTopicState(name=topic, topic_id=topic_id)),
-        "id and name": ask(DeleteTopicState(topic_id=topic_id), DeleteTopicState(name=topic)),
-        "id twice": ask(DeleteTopicState(topic_id=topic_id), DeleteTopicState(topic_id=topic_id)),
-        "good": ask(DeleteTopicState(topic_id=topic_id), DeleteTopicState(topic_id=other_id)),
-        "gone": ask(DeleteTopicState(topic_id=topic_id)),
+        "unknown": send(DeleteTopicState(topic_id=uuid.UUID(int=0x44 << 64))),
+        "neither": send(DeleteTopicState()),
+        "both": send(DeleteTopicState(name=topic, topic_id=topic_id)),
+        "id and name": send(DeleteTopicState(topic_id=topic_id), DeleteTopicState(name=topic)),
+        "id twice": send(DeleteTopicState(topic_id=topic_id), DeleteTopicState(topic_id=topic_id)),
+        "good": send(DeleteTopicState(topic_id=topic_id), DeleteTopicState(topic_id=other_id)),
+        "gone": send(DeleteTopicState(topic_id=topic_id)),
     }
 
 
 @probe()
-def created_again(lab: Lab) -> Answer:
+def created_again(lab: Lab) -> Observation:
     """A topic of the same name has another id and begins empty."""
     topic = lab.topic("again")
     before = lab.topic_id(topic)
@@ -290,17 +290,17 @@ def created_again(lab: Lab) -> Answer:
 
 
 @probe(each=versions(ApiKey.CREATE_PARTITIONS))
-def more_partitions(lab: Lab, version: int) -> Answer:
+def more_partitions(lab: Lab, version: int) -> Observation:
     topic = lab.topic(f"grow-{version}", partitions=2)
 
-    def grow(count: int, *replicas: tuple[int, ...], name: str = topic, validate_only: bool = False) -> Answer:
+    def grow(count: int, *replicas: tuple[int, ...], name: str = topic, validate_only: bool = False) -> Observation:
         assignments = tuple(CreatePartitionsAssignment(broker_ids=brokers) for brokers in replicas) or None
         entry = CreatePartitionsTopic(name=name, count=count, assignments=assignments)
         request = CreatePartitionsRequest(topics=(entry,), timeout_ms=5000, validate_only=validate_only)
-        return lab.ask(ApiKey.CREATE_PARTITIONS, request, version=version)
+        return lab.request(ApiKey.CREATE_PARTITIONS, request, version=version)
 
     own = node_id(lab)
-    told = {
+    results = {
         "fewer": grow(1),
         "same": grow(2),
         "zero": grow(0),
@@ -316,10 +316,10 @@ def more_partitions(lab: Lab, version: int) -> Answer:
         "assigned": grow(4, (own,)),
     }
     lab.wait_for_topic(topic)
-    return told | {"partitions": len(lab.metadata(topic).partitions)}
+    return results | {"partitions": len(lab.metadata(topic).partitions)}
 
 
 @probe()
-def more_partitions_of_one_topic_twice(lab: Lab) -> Answer:
+def more_partitions_of_one_topic_twice(lab: Lab) -> Observation:
     entry = CreatePartitionsTopic(name=lab.topic("grow-twice"), count=2, assignments=None)
-    return lab.ask(ApiKey.CREATE_PARTITIONS, CreatePartitionsRequest(topics=(entry, entry), timeout_ms=5000))
+    return lab.request(ApiKey.CREATE_PARTITIONS, CreatePartitionsRequest(topics=(entry, entry), timeout_ms=5000))

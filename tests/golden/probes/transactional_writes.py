@@ -31,7 +31,7 @@ from ottla._protocol.messages.write_txn_markers import (
 )
 from ottla._protocol.versions import ApiKey
 from ottla.errors import ErrorCode
-from tests.golden.lab import Answer, Lab, probe, versions
+from tests.golden.lab import Lab, Observation, probe, versions
 
 TIMESTAMP_MS = 1_700_000_000_000
 RETRIED = {
@@ -60,11 +60,11 @@ class Transactional:
         for _ in range(300):
             found = self.lab.call(ApiKey.FIND_COORDINATOR, find).coordinators[0]
             if found.error_code is ErrorCode.NONE:
-                answer = self.lab.call(ApiKey.INIT_PRODUCER_ID, request, version=4)
-                if answer.error_code is ErrorCode.NONE:
-                    self.producer_id, self.epoch = answer.producer_id, answer.producer_epoch
+                response = self.lab.call(ApiKey.INIT_PRODUCER_ID, request, version=4)
+                if response.error_code is ErrorCode.NONE:
+                    self.producer_id, self.epoch = response.producer_id, response.producer_epoch
                     return self
-                assert answer.error_code in RETRIED, answer
+                assert response.error_code in RETRIED, response
             time.sleep(0.05)
         raise AssertionError("no transaction coordinator after 15 s")
 
@@ -76,12 +76,12 @@ class Transactional:
             v3_and_below_topics=(AddPartitionsToTxnTopic(name=topic, partitions=partitions),),
         )
         for _ in range(100):
-            answer = self.lab.call(ApiKey.ADD_PARTITIONS_TO_TXN, request, version=3)
-            (result,) = answer.results_by_topic_v3_and_below
+            response = self.lab.call(ApiKey.ADD_PARTITIONS_TO_TXN, request, version=3)
+            (result,) = response.results_by_topic_v3_and_below
             errors = {p.partition_error_code for p in result.results_by_partition}
             if errors == {ErrorCode.NONE}:
                 return
-            assert errors <= RETRIED, answer
+            assert errors <= RETRIED, response
             time.sleep(0.05)
         raise AssertionError(errors)
 
@@ -114,7 +114,7 @@ class Transactional:
 
     def produce(
         self, version: int, topic: str, *batches: bytes, transactional_id: str | None = "its own", first: int = 0
-    ) -> Answer:
+    ) -> Observation:
         """Produce a batch to each of the topic's partitions from `first` on; returns errors and offsets."""
         its_own = self.transactional_id if transactional_id == "its own" else transactional_id
         named = {"topic_id": self.lab.topic_id(topic)} if version >= 13 else {"name": topic}
@@ -125,27 +125,27 @@ class Transactional:
             timeout_ms=5_000,
             topic_data=(TopicProduceData(partition_data=data, **named),),
         )
-        answer = self.lab.call(ApiKey.PRODUCE, request, version=version)
-        found = [p for t in answer.responses for p in t.partition_responses]
+        response = self.lab.call(ApiKey.PRODUCE, request, version=version)
+        found = [p for t in response.responses for p in t.partition_responses]
         return [(p.error_code.name, p.base_offset) for p in sorted(found, key=lambda p: p.index)]
 
 
 @probe(each=[3, 8, 9, 10, 11, 12, 13])
-def produce(lab: Lab, version: int) -> Answer:
+def produce(lab: Lab, version: int) -> Observation:
     """One transaction from start to end, with every possible mistake along the way."""
     topic = lab.topic(f"written-{version}", partitions=3)
     one = Transactional(lab, lab.name(f"producer-{version}")).init()
     other = Transactional(lab, lab.name(f"other-{version}")).init()
     adds = version >= 12
-    answers: dict[str, Answer] = {}
+    responses: dict[str, Observation] = {}
     if not adds:
-        answers["not added"] = one.produce(version, topic, one.batch(0))
+        responses["not added"] = one.produce(version, topic, one.batch(0))
         one.add(topic, 0)
-        answers["one of two added"] = one.produce(version, topic, one.batch(0), one.batch(0))
+        responses["one of two added"] = one.produce(version, topic, one.batch(0), one.batch(0))
     else:
-        answers["unknown producer from 5 on"] = one.produce(version, topic, one.batch(5))
-        answers["not added"] = one.produce(version, topic, one.batch(0))
-    answers |= {
+        responses["unknown producer from 5 on"] = one.produce(version, topic, one.batch(5))
+        responses["not added"] = one.produce(version, topic, one.batch(0))
+    responses |= {
         "next": one.produce(version, topic, one.batch(1)),
         "again": one.produce(version, topic, one.batch(1)),
         "gap": one.produce(version, topic, one.batch(7)),
@@ -166,15 +166,15 @@ def produce(lab: Lab, version: int) -> Answer:
         "epoch that does not exist yet": one.produce(version, topic, one.batch(0, epoch=one.epoch + 5)),
     }
     one.end(commit=True)
-    answers["after the end"] = one.produce(version, topic, one.batch(5))
+    responses["after the end"] = one.produce(version, topic, one.batch(5))
     before = one.epoch
     one.init()
-    answers["fenced, where it wrote"] = one.produce(version, topic, one.batch(5, epoch=before))
-    answers["fenced, elsewhere"] = one.produce(version, topic, one.batch(0, epoch=before), first=2)
-    return answers
+    responses["fenced, where it wrote"] = one.produce(version, topic, one.batch(5, epoch=before))
+    responses["fenced, elsewhere"] = one.produce(version, topic, one.batch(0, epoch=before), first=2)
+    return responses
 
 
-def write(lab: Lab, version: int, topic: str, producer: Transactional, **fields: Any) -> Answer:
+def write(lab: Lab, version: int, topic: str, producer: Transactional, **fields: Any) -> Observation:
     """Write a marker into partitions 0 and 1 of a topic; returns the errors."""
     values: dict[str, Any] = {
         "producer_id": producer.producer_id,
@@ -187,14 +187,14 @@ def write(lab: Lab, version: int, topic: str, producer: Transactional, **fields:
     }
     partitions = values.pop("partitions")
     marker = WritableTxnMarker(topics=(WritableTxnMarkerTopic(name=topic, partition_indexes=partitions),), **values)
-    answer = lab.call(ApiKey.WRITE_TXN_MARKERS, WriteTxnMarkersRequest(markers=(marker,)), version=version)
-    found = [p for m in answer.markers for t in m.topics for p in t.partitions]
+    response = lab.call(ApiKey.WRITE_TXN_MARKERS, WriteTxnMarkersRequest(markers=(marker,)), version=version)
+    found = [p for m in response.markers for t in m.topics for p in t.partitions]
     return [p.error_code.name for p in sorted(found, key=lambda p: p.partition_index)]
 
 
-def producers(lab: Lab, topic: str, *partitions: int) -> Answer:
+def producers(lab: Lab, topic: str, *partitions: int) -> Observation:
     request = DescribeProducersRequest(topics=(TopicRequest(name=topic, partition_indexes=partitions),))
-    answer = lab.call(ApiKey.DESCRIBE_PRODUCERS, request)
+    response = lab.call(ApiKey.DESCRIBE_PRODUCERS, request)
     return [
         {
             "partition": p.partition_index,
@@ -209,15 +209,15 @@ def producers(lab: Lab, topic: str, *partitions: int) -> Answer:
                 for s in p.active_producers
             ],
         }
-        for t in answer.topics
+        for t in response.topics
         for p in t.partitions
     ]
 
 
 @probe(each=[1, 2])
-def markers(lab: Lab, version: int) -> Answer:
+def markers(lab: Lab, version: int) -> Observation:
     """Valid, stale and unmatched markers from a client, under transaction.version 0 and 2."""
-    answers: dict[str, Answer] = {}
+    responses: dict[str, Observation] = {}
     for transaction_version in (0, 2) if version >= 2 else (0,):
         topic = lab.topic(f"marked-{version}-{transaction_version}", partitions=2)
         producer = Transactional(lab, lab.name(f"marked-{version}-{transaction_version}"), epoch=5)
@@ -227,7 +227,7 @@ def markers(lab: Lab, version: int) -> Answer:
         )
         producer.produce(9, topic, first, transactional_id=None)
         fields = {"transaction_version": transaction_version} if version >= 2 else {}
-        answers[f"version {transaction_version}"] = [
+        responses[f"version {transaction_version}"] = [
             write(lab, version, topic, producer, producer_epoch=4, **fields),
             write(lab, version, topic, producer, producer_epoch=5, **fields),
             write(lab, version, topic, producer, producer_epoch=6, **fields),
@@ -241,24 +241,24 @@ def markers(lab: Lab, version: int) -> Answer:
             producers(lab, topic, 0, 1, 2),
             lab.end_offset(topic),
         ]
-    answers["none"] = lab.ask(ApiKey.WRITE_TXN_MARKERS, WriteTxnMarkersRequest(), version=version)
-    return answers
+    responses["none"] = lab.request(ApiKey.WRITE_TXN_MARKERS, WriteTxnMarkersRequest(), version=version)
+    return responses
 
 
 @probe()
-def producers_in_transactions(lab: Lab) -> Answer:
+def producers_in_transactions(lab: Lab) -> Observation:
     topic = lab.topic("described", partitions=2)
     one = Transactional(lab, lab.name("described")).init()
     one.add(topic, 0)
-    answers = [one.produce(11, topic, one.batch(0)), producers(lab, topic, 0, 1, 7)]
+    responses = [one.produce(11, topic, one.batch(0)), producers(lab, topic, 0, 1, 7)]
     one.end(commit=False)
     after = producers(lab, topic, 0)
     for state in after[0]["producers"]:
         state["coordinator_epoch"] = state["coordinator_epoch"] >= 0
-    return [*answers, after, producers(lab, lab.name("absent"), 0)]
+    return [*responses, after, producers(lab, lab.name("absent"), 0)]
 
 
-def commit(lab: Lab, version: int, producer: Transactional, group: str, topic: str, **fields: Any) -> Answer:
+def commit(lab: Lab, version: int, producer: Transactional, group: str, topic: str, **fields: Any) -> Observation:
     """Commit offset 5 of partition 0 in the producer's transaction; returns the errors."""
     partitions = fields.pop("partitions", (0,))
     metadata = fields.pop("metadata", "note")
@@ -273,38 +273,38 @@ def commit(lab: Lab, version: int, producer: Transactional, group: str, topic: s
         TxnOffsetCommitRequestPartition(partition_index=p, committed_offset=5, committed_metadata=metadata)
         for p in partitions
     )
-    asked = TxnOffsetCommitRequestTopic(name=topic, topic_id=lab.topic_id(topic), partitions=wanted)
-    request = TxnOffsetCommitRequest(topics=(asked,), **values)
-    answer = lab.call(ApiKey.TXN_OFFSET_COMMIT, request, version=version)
-    found = [p for t in answer.topics for p in t.partitions]
+    requested = TxnOffsetCommitRequestTopic(name=topic, topic_id=lab.topic_id(topic), partitions=wanted)
+    request = TxnOffsetCommitRequest(topics=(requested,), **values)
+    response = lab.call(ApiKey.TXN_OFFSET_COMMIT, request, version=version)
+    found = [p for t in response.topics for p in t.partitions]
     return [p.error_code.name for p in sorted(found, key=lambda p: p.partition_index)]
 
 
-def fetched(lab: Lab, group: str, topic: str, *, stable: bool) -> Answer:
+def fetched(lab: Lab, group: str, topic: str, *, stable: bool) -> Observation:
     wanted = OffsetFetchRequestGroup(
         group_id=group, topics=(OffsetFetchRequestTopics(name=topic, partition_indexes=(0,)),)
     )
-    answer = lab.call(ApiKey.OFFSET_FETCH, OffsetFetchRequest(groups=(wanted,), require_stable=stable), version=9)
-    return [(p.error_code.name, p.committed_offset) for t in answer.groups[0].topics for p in t.partitions]
+    response = lab.call(ApiKey.OFFSET_FETCH, OffsetFetchRequest(groups=(wanted,), require_stable=stable), version=9)
+    return [(p.error_code.name, p.committed_offset) for t in response.groups[0].topics for p in t.partitions]
 
 
 @probe(each=versions(ApiKey.TXN_OFFSET_COMMIT))
-def offsets(lab: Lab, version: int) -> Answer:
+def offsets(lab: Lab, version: int) -> Observation:
     topic = lab.topic("consumed", partitions=1)
     group = lab.name(f"consumers-{version}")
     one = Transactional(lab, lab.name(f"consumer-{version}")).init()
     other = Transactional(lab, lab.name(f"nobody-{version}"), producer_id=one.producer_id + 900, epoch=0)
-    answers: dict[str, Answer] = {}
+    responses: dict[str, Observation] = {}
     if version < 5:
-        answers["not added"] = commit(lab, version, one, group, topic)
+        responses["not added"] = commit(lab, version, one, group, topic)
         request = AddOffsetsToTxnRequest(
             transactional_id=one.transactional_id,
             producer_id=one.producer_id,
             producer_epoch=one.epoch,
             group_id=group,
         )
-        answers["adding"] = lab.call(ApiKey.ADD_OFFSETS_TO_TXN, request, version=3).error_code.name
-    answers |= {
+        responses["adding"] = lab.call(ApiKey.ADD_OFFSETS_TO_TXN, request, version=3).error_code.name
+    responses |= {
         "epoch of the future": commit(lab, version, one, group, topic, producer_epoch=one.epoch + 1),
         "another id": commit(lab, version, one, group, topic, transactional_id=other.transactional_id),
         "another producer": commit(lab, version, one, group, topic, producer_id=other.producer_id),
@@ -317,22 +317,22 @@ def offsets(lab: Lab, version: int) -> Answer:
         "null metadata": commit(lab, version, one, group, topic, metadata=None),
     }
     if version >= 3:
-        answers |= {
+        responses |= {
             "a generation": commit(lab, version, one, group, topic, generation_id=3),
             "a member": commit(lab, version, one, group, topic, member_id="nobody"),
             "a member of a generation": commit(lab, version, one, group, topic, generation_id=3, member_id="nobody"),
             "an instance": commit(lab, version, one, group, topic, group_instance_id="nobody"),
         }
     one.end(commit=True)
-    answers["committed"] = [fetched(lab, group, topic, stable=stable) for stable in (False, True)]
+    responses["committed"] = [fetched(lab, group, topic, stable=stable) for stable in (False, True)]
     before = one.epoch
     one.init()
-    answers["fenced"] = commit(lab, version, one, group, topic, producer_epoch=before)
-    return answers
+    responses["fenced"] = commit(lab, version, one, group, topic, producer_epoch=before)
+    return responses
 
 
 @probe(each=[3, 5])
-def offsets_of_no_group(lab: Lab, version: int) -> Answer:
+def offsets_of_no_group(lab: Lab, version: int) -> Observation:
     topic = lab.topic("consumed", partitions=1)
     one = Transactional(lab, lab.name(f"no-group-{version}")).init()
     return commit(lab, version, one, "", topic)

@@ -19,7 +19,7 @@ from ottla._protocol.messages.init_producer_id import InitProducerIdRequest
 from ottla._protocol.messages.list_transactions import ListTransactionsRequest
 from ottla._protocol.versions import ApiKey
 from ottla.errors import ErrorCode
-from tests.golden.lab import Answer, Lab, probe, versions
+from tests.golden.lab import Lab, Observation, probe, versions
 
 
 class Client:
@@ -49,11 +49,11 @@ class Client:
             self._ids.append(producer_id)
         return f"id {self._ids.index(producer_id)}"
 
-    def init(self, *, version: int = 5, producer: tuple[int, int] = (-1, -1), **fields: Any) -> Answer:
+    def init(self, *, version: int = 5, producer: tuple[int, int] = (-1, -1), **fields: Any) -> Observation:
         values = {"transactional_id": self.transactional_id, "transaction_timeout_ms": 60_000, **fields}
         request = InitProducerIdRequest(producer_id=producer[0], producer_epoch=producer[1], **values)
-        answer = self.lab.call(ApiKey.INIT_PRODUCER_ID, request, version=version)
-        return [answer.error_code.name, self.label(answer.producer_id), answer.producer_epoch]
+        response = self.lab.call(ApiKey.INIT_PRODUCER_ID, request, version=version)
+        return [response.error_code.name, self.label(response.producer_id), response.producer_epoch]
 
     def add(
         self,
@@ -64,7 +64,7 @@ class Client:
         producer_id: int | None = None,
         transactional_id: str | None = None,
         verify_only: bool = False,
-    ) -> Answer:
+    ) -> Observation:
         wanted = tuple(AddPartitionsToTxnTopic(name=name, partitions=partitions) for name, partitions in topics)
         name = self.transactional_id if transactional_id is None else transactional_id
         number = self.id(0) if producer_id is None else producer_id
@@ -80,9 +80,9 @@ class Client:
                 transactional_id=name, producer_id=number, producer_epoch=epoch, verify_only=verify_only, topics=wanted
             )
             request = AddPartitionsToTxnRequest(transactions=(one,))
-        answer = self.lab.call(ApiKey.ADD_PARTITIONS_TO_TXN, request, version=version)
-        results = [*answer.results_by_topic_v3_and_below]
-        results += [t for transaction in answer.results_by_transaction for t in transaction.topic_results]
+        response = self.lab.call(ApiKey.ADD_PARTITIONS_TO_TXN, request, version=version)
+        results = [*response.results_by_topic_v3_and_below]
+        results += [t for transaction in response.results_by_transaction for t in transaction.topic_results]
         return sorted(
             [self.lab.plain(t.name), p.partition_index, p.partition_error_code.name]
             for t in results
@@ -91,7 +91,7 @@ class Client:
 
     def end(
         self, epoch: int, *, commit: bool, version: int = 3, producer_id: int | None = None, name: str | None = None
-    ) -> Answer:
+    ) -> Observation:
         """End the transaction and wait until its markers are written."""
         request = EndTxnRequest(
             transactional_id=self.transactional_id if name is None else name,
@@ -99,14 +99,14 @@ class Client:
             producer_epoch=epoch,
             committed=commit,
         )
-        answer = self.lab.call(ApiKey.END_TXN, request, version=version)
+        response = self.lab.call(ApiKey.END_TXN, request, version=version)
         self.wait_for_markers()
-        return [answer.error_code.name, self.label(answer.producer_id), answer.producer_epoch]
+        return [response.error_code.name, self.label(response.producer_id), response.producer_epoch]
 
     def wait_for_markers(self) -> None:
         self.lab.wait_for_markers(self.transactional_id)
 
-    def describe(self) -> Answer:
+    def describe(self) -> Observation:
         state = self.lab.transaction(self.transactional_id)
         return {
             "error": state.error_code.name,
@@ -120,9 +120,9 @@ class Client:
 
 
 @probe(each=versions(ApiKey.INIT_PRODUCER_ID))
-def init_producer_id(lab: Lab, version: int) -> Answer:
+def init_producer_id(lab: Lab, version: int) -> Observation:
     client = Client(lab, f"init-{version}")
-    answers = {
+    responses = {
         "no name": client.init(version=version, transactional_id=""),
         "timeout 0": client.init(version=version, transaction_timeout_ms=0),
         "timeout below 0": client.init(version=version, transaction_timeout_ms=-1),
@@ -131,9 +131,9 @@ def init_producer_id(lab: Lab, version: int) -> Answer:
         "again": client.init(version=version),
     }
     if version < 3:
-        return answers
+        return responses
     first = client.id(0)
-    return answers | {
+    return responses | {
         "id without epoch": client.init(version=version, producer=(first, -1)),
         "epoch without id": client.init(version=version, producer=(-1, 1)),
         "goes on": client.init(version=version, producer=(first, 1)),
@@ -148,12 +148,12 @@ def init_producer_id(lab: Lab, version: int) -> Answer:
 
 
 @probe(each=versions(ApiKey.ADD_PARTITIONS_TO_TXN))
-def add_partitions(lab: Lab, version: int) -> Answer:
+def add_partitions(lab: Lab, version: int) -> Observation:
     topic, absent = lab.topic(f"added-{version}", partitions=3), lab.name("absent")
     client = Client(lab, f"add-{version}")
     client.init()
     client.init()
-    answers = {
+    responses = {
         "no name": client.add(1, [(topic, (0,))], version=version, transactional_id=""),
         "unknown name": client.add(1, [(topic, (0,))], version=version, transactional_id=absent),
         "another's id": client.add(1, [(topic, (0,))], version=version, producer_id=client.id(0) + 1_000_000),
@@ -169,7 +169,7 @@ def add_partitions(lab: Lab, version: int) -> Answer:
         "after": client.describe(),
     }
     if version >= 4:
-        answers |= {
+        responses |= {
             "verified": client.add(1, [(topic, (0, 2))], version=version, verify_only=True),
             "verified, older epoch": client.add(0, [(topic, (0,))], version=version, verify_only=True),
             "verified, unknown name": client.add(
@@ -180,17 +180,17 @@ def add_partitions(lab: Lab, version: int) -> Answer:
             ),
         }
         client.end(1, commit=True)
-        answers["verified, ended"] = client.add(1, [(topic, (0,))], version=version, verify_only=True)
-    return answers
+        responses["verified, ended"] = client.add(1, [(topic, (0,))], version=version, verify_only=True)
+    return responses
 
 
 @probe(each=versions(ApiKey.ADD_OFFSETS_TO_TXN))
-def add_offsets(lab: Lab, version: int) -> Answer:
+def add_offsets(lab: Lab, version: int) -> Observation:
     client = Client(lab, f"offsets-{version}")
     client.init()
     client.init()
 
-    def add(**fields: Any) -> Answer:
+    def add(**fields: Any) -> Observation:
         values = {
             "transactional_id": client.transactional_id,
             "producer_id": client.id(0),
@@ -214,16 +214,16 @@ def add_offsets(lab: Lab, version: int) -> Answer:
 
 
 @probe(each=[0, 1, 2, 3, 4])
-def end_by_old_rules(lab: Lab, version: int) -> Answer:
+def end_by_old_rules(lab: Lab, version: int) -> Observation:
     topic = lab.topic(f"ended-{version}")
     client = Client(lab, f"end-{version}")
     client.init()
     client.init()
 
-    def end(epoch: int, **fields: Any) -> Answer:
+    def end(epoch: int, **fields: Any) -> Observation:
         return client.end(epoch, version=version, **fields)
 
-    answers = {
+    responses = {
         "no name": end(1, commit=True, name=""),
         "unknown name": end(1, commit=True, name=lab.name("absent")),
         "empty": [end(1, commit=True), end(1, commit=False)],
@@ -242,7 +242,7 @@ def end_by_old_rules(lab: Lab, version: int) -> Answer:
         "described again": client.describe(),
     }
     client.add(1, [(topic, (0,))])
-    return answers | {
+    return responses | {
         "open": client.describe(),
         "a new instance": client.init(),
         "markers": client.wait_for_markers(),
@@ -254,16 +254,16 @@ def end_by_old_rules(lab: Lab, version: int) -> Answer:
 
 
 @probe(each=[5])
-def end_by_new_rules(lab: Lab, version: int) -> Answer:
+def end_by_new_rules(lab: Lab, version: int) -> Observation:
     topic = lab.topic(f"ended-{version}")
     client = Client(lab, f"end-{version}")
     client.init()
     client.init()
 
-    def end(epoch: int, **fields: Any) -> Answer:
+    def end(epoch: int, **fields: Any) -> Observation:
         return client.end(epoch, version=version, **fields)
 
-    def add(epoch: int) -> Answer:
+    def add(epoch: int) -> Observation:
         return client.add(epoch, [(topic, (0,))], version=5)
 
     return {
@@ -302,7 +302,7 @@ def end_by_new_rules(lab: Lab, version: int) -> Answer:
 
 
 @probe()
-def listed(lab: Lab) -> Answer:
+def listed(lab: Lab) -> Observation:
     topic = lab.topic("listed")
     clients = {stem: Client(lab, stem) for stem in ("list-empty", "list-open", "list-done")}
     for client in clients.values():
@@ -313,44 +313,44 @@ def listed(lab: Lab) -> Answer:
     ids = {stem: client.id(0) for stem, client in clients.items()}
     mine = "list-.*-" + lab.run
 
-    def ask(version: int, **fields: Any) -> Answer:
-        answer = lab.call(ApiKey.LIST_TRANSACTIONS, ListTransactionsRequest(**fields), version=version)
+    def send(version: int, **fields: Any) -> Observation:
+        response = lab.call(ApiKey.LIST_TRANSACTIONS, ListTransactionsRequest(**fields), version=version)
         return {
-            "error": answer.error_code.name,
-            "unknown": sorted(answer.unknown_state_filters),
+            "error": response.error_code.name,
+            "unknown": sorted(response.unknown_state_filters),
             "found": sorted(
                 [lab.plain(s.transactional_id), s.transaction_state]
-                for s in answer.transaction_states
+                for s in response.transaction_states
                 if s.producer_id in ids.values()
             ),
         }
 
     every = tuple(ids.values())
     return {
-        "all": [ask(version, producer_id_filters=every) for version in (0, 1, 2)],
-        "open": ask(2, state_filters=("Ongoing",)),
-        "states": ask(2, state_filters=("Empty", "CompleteCommit", "Dead", "PrepareEpochFence", "nonsense", "")),
-        "nonsense alone": ask(2, state_filters=("nonsense",)),
-        "one id": ask(2, producer_id_filters=(ids["list-open"],)),
-        "no id": ask(2, producer_id_filters=(ids["list-open"] + 1_000_000,)),
-        "old": ask(2, producer_id_filters=every, duration_filter=3_600_000),
-        "young": ask(2, producer_id_filters=every, duration_filter=0),
-        "pattern": ask(2, transactional_id_pattern=mine),
-        "part of a pattern": ask(2, transactional_id_pattern="list-open"),
-        "no pattern": ask(2, producer_id_filters=every, transactional_id_pattern=""),
-        "broken pattern": ask(2, transactional_id_pattern="(list"),
+        "all": [send(version, producer_id_filters=every) for version in (0, 1, 2)],
+        "open": send(2, state_filters=("Ongoing",)),
+        "states": send(2, state_filters=("Empty", "CompleteCommit", "Dead", "PrepareEpochFence", "nonsense", "")),
+        "nonsense alone": send(2, state_filters=("nonsense",)),
+        "one id": send(2, producer_id_filters=(ids["list-open"],)),
+        "no id": send(2, producer_id_filters=(ids["list-open"] + 1_000_000,)),
+        "old": send(2, producer_id_filters=every, duration_filter=3_600_000),
+        "young": send(2, producer_id_filters=every, duration_filter=0),
+        "pattern": send(2, transactional_id_pattern=mine),
+        "part of a pattern": send(2, transactional_id_pattern="list-open"),
+        "no pattern": send(2, producer_id_filters=every, transactional_id_pattern=""),
+        "broken pattern": send(2, transactional_id_pattern="(list"),
     }
 
 
 @probe()
-def described(lab: Lab) -> Answer:
+def described(lab: Lab) -> Observation:
     client = Client(lab, "described-id")
     request = DescribeTransactionsRequest(transactional_ids=("", lab.name("absent"), client.transactional_id))
-    return lab.ask(ApiKey.DESCRIBE_TRANSACTIONS, request)
+    return lab.request(ApiKey.DESCRIBE_TRANSACTIONS, request)
 
 
 @probe(each=versions(ApiKey.FIND_COORDINATOR))
-def coordinator(lab: Lab, version: int) -> Answer:
+def coordinator(lab: Lab, version: int) -> Observation:
     Client(lab, f"found-{version}")
     name = lab.name("found")
     keys = {"coordinator_keys": (name, "")} if version >= 4 else {"key": name}
@@ -358,4 +358,4 @@ def coordinator(lab: Lab, version: int) -> Answer:
         keys = {"key": name}
     else:
         keys["key_type"] = 1  # type: ignore[assignment]
-    return lab.ask(ApiKey.FIND_COORDINATOR, FindCoordinatorRequest(**keys), version=version)  # type: ignore[arg-type]
+    return lab.request(ApiKey.FIND_COORDINATOR, FindCoordinatorRequest(**keys), version=version)  # type: ignore[arg-type]

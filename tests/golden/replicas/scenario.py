@@ -1,6 +1,6 @@
 """Broker failures and restarts during reassignments, run on both Apache Kafka and our controller.
 
-Broker 1 is also the controller and never stops. `ANSWERS` has the state of each partition once the cluster has
+Broker 1 is also the controller and never stops. `RECORDING` has the state of each partition once the cluster has
 stabilized after each step.
 """
 
@@ -9,7 +9,7 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Final
 
-ANSWERS: Final = Path(__file__).with_name("answers.json")
+RECORDING: Final = Path(__file__).with_name("responses.json")
 MIN_ISR: Final = 2
 TOPICS: Final[dict[str, tuple[int, ...]]] = {"all": (1, 2, 3), "moved": (1, 2), "two": (2, 3), "lone": (2,)}
 """Replicas of the one partition that each topic has."""

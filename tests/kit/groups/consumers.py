@@ -20,8 +20,8 @@ from ottla.broker.groups.core.config import ConsumerGroupConfig, GroupConfig, Sh
 from ottla.broker.groups.core.topic_metadata import Topics
 from ottla.broker.metadata.core.image import BrokerRegistration, MetadataImage, PartitionRegistration, TopicImage
 from ottla.errors import ErrorCode
+from tests.kit.groups.cached_heartbeats import Key
 from tests.kit.groups.context import GROUP, GroupContext
-from tests.kit.groups.standing import Key
 
 EAGER = GroupConfig(
     consumer_defaults=ConsumerGroupConfig(assignment_interval_ms=0),
@@ -85,7 +85,7 @@ class ModernContext(GroupContext):
         """Replace the cluster's topics."""
         self.image = image(counts, offset=self.image.offset + 1, **options)
         self.machine.follow(Topics(self.image, self.machine.table.topics))
-        self.standing.withdraw_all()
+        self.cached.withdraw_all()
 
     def restarted(self) -> Self:
         other = type(self)(self.log[: self.high_watermark], config=self.config)
@@ -147,7 +147,7 @@ class ConsumerContext(ModernContext):
         request = ConsumerGroupHeartbeatRequest(
             group_id=GROUP, member_id=member_id, member_epoch=epoch, instance_id=instance_id, topic_partitions=None
         )
-        if self.standing.answer(key, self.now_ms):
+        if self.cached.respond(key, self.now_ms):
             return ConsumerGroupHeartbeatResponse(
                 member_id=member_id,
                 member_epoch=epoch,
@@ -163,7 +163,7 @@ class ConsumerContext(ModernContext):
             return self.machine.heartbeats.is_settled(request, caller)
 
         if is_right():
-            self.standing.cache_response(key, GROUP, member_id, is_right)
+            self.cached.cache_response(key, GROUP, member_id, is_right)
         return response
 
     def enter(

@@ -37,8 +37,8 @@ from ottla.broker.groups.core.caller import Caller
 from ottla.broker.groups.core.config import GroupConfig
 from ottla.broker.groups.core.machine import GroupMachine
 from ottla.errors import ErrorCode
+from tests.kit.groups.cached_heartbeats import CachedHeartbeats, Key
 from tests.kit.groups.grants import Grants
-from tests.kit.groups.standing import Key, StandingBeats
 
 WALL_START_MS = 1_750_000_000_000
 WRITE_TIMEOUT_MS = 5_000
@@ -79,10 +79,10 @@ class GroupContext:
         self.batch_ends: list[int] = []
         """The end offset of each append. An append is one batch, which is committed or lost as a whole."""
         self.replies: dict[int, Reply] = {}
-        self.answered: set[int] = set()
+        self.responded: set[int] = set()
         self._tokens = 0
         self.machine = GroupMachine(self.config)
-        self.standing = StandingBeats(self.machine)
+        self.cached = CachedHeartbeats(self.machine)
         self.grants = Grants(self.machine, GROUP)
         self.shard = Shard(self.machine, write_timeout_ms=WRITE_TIMEOUT_MS)
         self.shard.load(
@@ -110,7 +110,7 @@ class GroupContext:
         self._move_to(self.now_ms + ms)
 
     def tick(self) -> None:
-        self.standing.hear()
+        self.cached.hear()
         self._take(self.shard.on_tick(self.now))
 
     def _move_to(self, now_ms: int) -> None:
@@ -150,8 +150,8 @@ class GroupContext:
         self._take([])
 
     def _note_reply(self, reply: Reply) -> None:
-        assert reply.token not in self.answered, "a request was answered twice"
-        self.answered.add(reply.token)
+        assert reply.token not in self.responded, "a request got two responses"
+        self.responded.add(reply.token)
         self.replies[reply.token] = reply
 
     def _take(self, replies: list[Reply]) -> None:
@@ -161,7 +161,7 @@ class GroupContext:
             batch = self.shard.next_batch()
             if batch is None or (self.gathering and not self.shard.is_due):
                 changed = self.machine.table.take_changed()
-                self.standing.withdraw(changed)
+                self.cached.withdraw(changed)
                 self.grants.on_decided(changed)
                 return
             if self.append_error is not None:
@@ -238,7 +238,7 @@ class GroupContext:
         assert isinstance(response, JoinGroupResponse)
         return response
 
-    def ask_for_id(self, **options: Any) -> str:
+    def request_member_id(self, **options: Any) -> str:
         """Join as a dynamic member without an id, and return the assigned id."""
         response = self.join(**options)
         assert response.error_code is ErrorCode.MEMBER_ID_REQUIRED
@@ -246,7 +246,7 @@ class GroupContext:
 
     def begin_joining(self, **options: Any) -> tuple[str, int]:
         """Request a member id and join with it. Return the id and the token of the parked request."""
-        member_id = self.ask_for_id(**options)
+        member_id = self.request_member_id(**options)
         return member_id, self.begin_join(member_id, **options)
 
     def begin_sync(
@@ -286,12 +286,12 @@ class GroupContext:
     ) -> ErrorCode:
         return self.machine.membership.heartbeat(group_id, member_id, instance_id, generation_id, self.now)
 
-    def standing_heartbeat(
+    def cached_heartbeat(
         self, member_id: str, generation_id: int, *, group_id: str = GROUP, instance_id: str | None = None
     ) -> ErrorCode:
         """Like `heartbeat`, but a cached response bypasses the state machine."""
         key = Key("classic", (group_id, member_id, instance_id, generation_id))
-        if self.standing.answer(key, self.now_ms):
+        if self.cached.respond(key, self.now_ms):
             return ErrorCode.NONE
         error = self.heartbeat(member_id, generation_id, group_id=group_id, instance_id=instance_id)
 
@@ -305,7 +305,7 @@ class GroupContext:
             )
 
         if error is ErrorCode.NONE and self.machine.membership.is_settled(group_id):
-            self.standing.cache_response(key, group_id, member_id, is_right)
+            self.cached.cache_response(key, group_id, member_id, is_right)
         return error
 
     def begin_leave(self, *members: str | MemberIdentity, group_id: str = GROUP, version: int = 5) -> int:
@@ -408,7 +408,7 @@ class GroupContext:
 
     def stable_group(self, size: int, **options: Any) -> tuple[int, list[str]]:
         """A group of `size` members in one stable generation; returns it and the ids, the leader's first."""
-        ids = [self.ask_for_id(**options) for _ in range(size)]
+        ids = [self.request_member_id(**options) for _ in range(size)]
         tokens = [self.begin_join(member_id, **options) for member_id in ids]
         self.advance(self.config.group_initial_rebalance_delay_ms)
         joined = [self.reply_to(token) for token in tokens]

@@ -18,7 +18,7 @@ def settled_classic(group: ConsumerContext, *instance_ids: str | None) -> tuple[
     """Create a stable classic group with four partitions assigned round-robin. Return generation and members."""
     tokens, ids = [], []
     for instance_id in instance_ids:
-        member_id = "" if instance_id else group.ask_for_id()
+        member_id = "" if instance_id else group.request_member_id()
         tokens.append(group.begin_join(member_id, instance_id=instance_id))
     group.advance(0)
     joined = [group.reply_to(token) for token in tokens]

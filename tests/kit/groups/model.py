@@ -22,7 +22,7 @@ class GroupModel(RuleBasedStateMachine):
 
     @invariant()
     def what_stands_is_what_the_machine_would_say(self) -> None:
-        self.group.standing.check()
+        self.group.cached.check()
 
     @invariant()
     def a_restart_finds_what_is_committed(self) -> None:
@@ -52,7 +52,7 @@ class ConsumerProtocolModel(GroupModel):
         assert not table.superseded()
 
     @invariant()
-    def nobody_shares_a_partition(self) -> None:
+    def no_partition_has_two_owners(self) -> None:
         group = self.consumers
         if group is not None:
             held = [at for _, member in group.members.items() for at in member.partitions()]

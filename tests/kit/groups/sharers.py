@@ -38,12 +38,12 @@ class ShareContext(ModernContext):
     def enter(self, member_id: str, topics: Iterable[str] = ("topic",), **fields: Any) -> ShareGroupHeartbeatResponse:
         return self.beat(member_id, 0, **{"subscribed_topic_names": tuple(topics)} | fields)
 
-    def answer_asked(self, *, fails: bool = False) -> list[StatesInitializing]:
+    def respond_to_pending(self, *, fails: bool = False) -> list[StatesInitializing]:
         """Complete or fail the pending share state initializations, and return them."""
         found = self.machine.share_heartbeats.take_initializations()
-        for asked in found:
-            begun, failed = ({}, asked.topics) if fails else (asked.topics, {})
-            self.run(self.machine.share_heartbeats.initialized(asked.group_id, begun, failed))
+        for requested in found:
+            begun, failed = ({}, requested.topics) if fails else (requested.topics, {})
+            self.run(self.machine.share_heartbeats.initialized(requested.group_id, begun, failed))
         return found
 
     def states(self, group_id: str = GROUP) -> tuple[dict[str, set[int]], dict[str, set[int]], set[str]]:

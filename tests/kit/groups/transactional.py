@@ -25,9 +25,9 @@ from ottla.broker.coordinator.core.shard import (
 from ottla.broker.groups.core.config import GroupConfig
 from ottla.broker.groups.core.machine import GroupMachine
 from ottla.errors import ErrorCode
+from tests.kit.groups.cached_heartbeats import CachedHeartbeats
 from tests.kit.groups.context import GROUP, WRITE_TIMEOUT_MS, GroupContext
 from tests.kit.groups.grants import Grants
-from tests.kit.groups.standing import StandingBeats
 
 Logged = LoadedRecord | TransactionMarker
 
@@ -41,7 +41,7 @@ class TransactionalContext(GroupContext):
         self.log = [CoordinatorRecord(b"", b"")] * len(self.entries)
         self.high_watermark = len(self.entries)
         self.machine = GroupMachine(self.config)
-        self.standing = StandingBeats(self.machine)
+        self.cached = CachedHeartbeats(self.machine)
         self.grants = Grants(self.machine, GROUP)
         self.shard = Shard(self.machine, write_timeout_ms=WRITE_TIMEOUT_MS)
         self.shard.load(self.entries, end_offset=len(self.entries), high_watermark=len(self.entries))

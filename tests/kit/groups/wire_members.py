@@ -57,11 +57,11 @@ class Classic:
             protocol_type="consumer",
             protocols=(JoinGroupRequestProtocol(name="range", metadata=b"\0\0\0\0\0\0\xff\xff\xff\xff"),),
         )
-        joined = self.wire.ask(ApiKey.JOIN_GROUP, 3, request)
+        joined = self.wire.request(ApiKey.JOIN_GROUP, 3, request)
         assert joined.error_code is ErrorCode.NONE
         self.member_id, self.generation_id = joined.member_id, joined.generation_id
         assignment = SyncGroupRequestAssignment(member_id=self.member_id, assignment=b"all")
-        synced = self.wire.ask(
+        synced = self.wire.request(
             ApiKey.SYNC_GROUP,
             2,
             SyncGroupRequest(
@@ -75,19 +75,19 @@ class Classic:
 
     def beat(self) -> ErrorCode:
         request = HeartbeatRequest(group_id=self.group, generation_id=self.generation_id, member_id=self.member_id)
-        code: ErrorCode = self.wire.ask(ApiKey.HEARTBEAT, 3, request).error_code
+        code: ErrorCode = self.wire.request(ApiKey.HEARTBEAT, 3, request).error_code
         return code
 
 
 def state_of(wire: Wire, group: str) -> str:
-    (described,) = wire.ask(ApiKey.DESCRIBE_GROUPS, 5, DescribeGroupsRequest(groups=(group,))).groups
+    (described,) = wire.request(ApiKey.DESCRIBE_GROUPS, 5, DescribeGroupsRequest(groups=(group,))).groups
     return str(described.group_state)
 
 
 class Consumer:
     def __init__(self, wire: Wire, group: str, topic: str = "topic") -> None:
         self.wire, self.group, self.member_id = wire, group, str(uuid.uuid4())
-        answer = self.send(
+        response = self.send(
             ConsumerGroupHeartbeatRequest(
                 group_id=group,
                 member_id=self.member_id,
@@ -96,25 +96,25 @@ class Consumer:
                 topic_partitions=(),
             )
         )
-        while answer.assignment is not None:
+        while response.assignment is not None:
             owned = tuple(
                 ConsumerGroupHeartbeatRequestTopicPartitions(topic_id=t.topic_id, partitions=t.partitions)
-                for t in answer.assignment.topic_partitions
+                for t in response.assignment.topic_partitions
             )
-            answer = self.send(
+            response = self.send(
                 ConsumerGroupHeartbeatRequest(
                     group_id=group,
                     member_id=self.member_id,
-                    member_epoch=answer.member_epoch,
+                    member_epoch=response.member_epoch,
                     topic_partitions=owned,
                 )
             )
-        self.epoch = answer.member_epoch
+        self.epoch = response.member_epoch
 
     def send(self, request: ConsumerGroupHeartbeatRequest) -> ConsumerGroupHeartbeatResponse:
-        answer: ConsumerGroupHeartbeatResponse = self.wire.ask(ApiKey.CONSUMER_GROUP_HEARTBEAT, 1, request)
-        assert answer.error_code is ErrorCode.NONE, answer
-        return answer
+        response: ConsumerGroupHeartbeatResponse = self.wire.request(ApiKey.CONSUMER_GROUP_HEARTBEAT, 1, request)
+        assert response.error_code is ErrorCode.NONE, response
+        return response
 
     def beat(self) -> ConsumerGroupHeartbeatResponse:
         return self.send(
@@ -127,7 +127,7 @@ class Consumer:
 def prepare(port: int) -> None:
     with Wire(port) as wire:
         wire.create("topic")
-        wire.ask(ApiKey.FIND_COORDINATOR, 4, FindCoordinatorRequest(coordinator_keys=("any",)))
+        wire.request(ApiKey.FIND_COORDINATOR, 4, FindCoordinatorRequest(coordinator_keys=("any",)))
 
 
 def commit_request(
@@ -150,8 +150,8 @@ def commit_request(
 
 
 def commit(wire: Wire, group: str, offset: int, **options: Any) -> ErrorCode:
-    answer = wire.ask(ApiKey.OFFSET_COMMIT, COMMIT_VERSION, commit_request(group, offset, **options))
-    code: ErrorCode = answer.topics[0].partitions[0].error_code
+    response = wire.request(ApiKey.OFFSET_COMMIT, COMMIT_VERSION, commit_request(group, offset, **options))
+    code: ErrorCode = response.topics[0].partitions[0].error_code
     return code
 
 
@@ -159,8 +159,8 @@ def fetch(wire: Wire, group: str, *, topic: str = "topic", stable: bool = False)
     wanted = OffsetFetchRequestGroup(
         group_id=group, topics=(OffsetFetchRequestTopics(name=topic, partition_indexes=(0,)),)
     )
-    answer = wire.ask(ApiKey.OFFSET_FETCH, 8, OffsetFetchRequest(groups=(wanted,), require_stable=stable))
-    found = answer.groups[0].topics[0].partitions[0]
+    response = wire.request(ApiKey.OFFSET_FETCH, 8, OffsetFetchRequest(groups=(wanted,), require_stable=stable))
+    found = response.groups[0].topics[0].partitions[0]
     error: ErrorCode = found.error_code
     offset: int = found.committed_offset
     return offset if error is ErrorCode.NONE else error

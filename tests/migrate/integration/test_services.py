@@ -183,7 +183,7 @@ def test_a_streams_application_continues_with_its_state(run: Any, tmp_path: Path
 def test_running_producers_of_both_clusters_lose_no_record(run: Any) -> None:
     with embedded() as old, embedded() as new, Wire(old.port) as there, Wire(new.port) as here:
         request = InitProducerIdRequest(transactional_id=None)
-        ids = {wire: wire.ask(ApiKey.INIT_PRODUCER_ID, 4, request).producer_id for wire in (there, here)}
+        ids = {wire: wire.request(ApiKey.INIT_PRODUCER_ID, 4, request).producer_id for wire in (there, here)}
         run(old, new, "--topics", old.create_topic("both"), "--promote")
         for wire, value in ((here, b"local"), (there, b"moved")):
             batch = build_batch([(None, value, 1, ())], producer_id=ids[wire], producer_epoch=0, base_sequence=0)

@@ -37,8 +37,8 @@ def call(method: str, url: str, body: object = None) -> tuple[int, Any]:
 def test_schemas_survive_a_registry_restart(tmp_path: Path) -> None:
     with EmbeddedBroker(tmp_path / "data") as broker:
         with serving("registry", "-b", broker.bootstrap_servers) as url:
-            status, answer = call("POST", f"{url}/subjects/shop%2Forders/versions", {"schema": '"int"'})
-            assert (status, answer["id"]) == (200, 1)
+            status, reply = call("POST", f"{url}/subjects/shop%2Forders/versions", {"schema": '"int"'})
+            assert (status, reply["id"]) == (200, 1)
             assert call("POST", f"{url}/subjects/shop%2Forders/versions", {"schema": '"string"'})[0] == 409
             assert call("GET", f"{url}/subjects/shop/versions")[1]["error_code"] == 40401
             assert call("GET", f"{url}/schemas/ids/{'9' * 5000}")[0] == 404

@@ -203,15 +203,15 @@ def search_server(documents: dict[str, list[Any]]) -> Iterator[str]:
 def through_sink(setup: Setup, case: Case, name: str, config: dict[str, str], rows: Callable[[], list[Any]]) -> Pairs:
     """Return a case's rows from a sink. The first call starts the sink for all cases."""
     worker = setup.worker
-    if worker.rest.ask("GET", f"/connectors/{name}")[0] == 404:
+    if worker.rest.request("GET", f"/connectors/{name}")[0] == 404:
         config = config | {"topics": ",".join(each.topic for each in setup.cases), "errors.tolerance": "all"}
         config |= {"errors.deadletterqueue.topic.name": name, "errors.deadletterqueue.context.headers.enable": "true"}
         setup.broker.create_topic(name)
-        status, _, response = worker.rest.ask("PUT", f"/connectors/{name}/config", config)
+        status, _, response = worker.rest.request("PUT", f"/connectors/{name}/config", config)
         assert status == 201, response
 
     def is_complete() -> bool:
-        tasks = worker.rest.ask("GET", f"/connectors/{name}/status")[2].get("tasks", ())
+        tasks = worker.rest.request("GET", f"/connectors/{name}/status")[2].get("tasks", ())
         assert not any(task["state"] == "FAILED" for task in tasks), tasks[0]["trace"][-600:]
         dead = scan(name, servers=setup.broker.bootstrap_servers).to_arrow()["headers"].to_pylist()
         for headers in ({header["key"]: header["value"] for header in each} for each in dead):

@@ -31,7 +31,7 @@ def main() -> NoReturn:
     parser.add_argument("seed", type=int)
     parser.add_argument("--count", type=int, help="run so many seeds from that one on, without their logs")
     parser.add_argument("--bug", help="put a known bug back in: a function of bugs.py")
-    parser.add_argument("--harsh", action="store_true", help="more loads, more troubles, and more of them on disks")
+    parser.add_argument("--harsh", action="store_true", help="more loads, more faults, and more of them on disks")
     parser.add_argument("--condition", help="begin every run with this function of conditions.py")
     parser.add_argument("--storage", choices=("tiered", "diskless"), help="of all topics, in a faulty object store")
     parser.add_argument("--operators", action="store_true", help="restore clusters, and turn tiering on and off")

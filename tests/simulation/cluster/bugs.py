@@ -88,16 +88,16 @@ def isr_without_the_controller(_: World) -> None:
     def spread(enter: Any, *arguments: Any, **role: Any) -> None:
         enter(*arguments, **role | {"partition_epoch": round(role["partition_epoch"] * between)})
 
-    async def propose(ask: Any, changes: IsrChanges, proposals: Sequence[Proposal]) -> list[Proposal]:
-        asked = []
+    async def propose(send: Any, changes: IsrChanges, proposals: Sequence[Proposal]) -> list[Proposal]:
+        requested = []
         for topic, index, leader_epoch, epoch, members in proposals:
             partition, isr = changes._image().partition(topic, index), [node_id for node_id, _ in members]
             if partition is None or not set(isr) <= set(partition.isr):
-                asked.append((topic, index, leader_epoch, epoch // between, members))
+                requested.append((topic, index, leader_epoch, epoch // between, members))
                 continue
             role = {"leader_epoch": leader_epoch, "partition_epoch": (epoch + 1) / between, "isr": isr}
             changes._plane.lead(topic, [index], **role, replicas=partition.replicas, now_ms=now_ms(), wall_ms=wall_ms())
-        return [(*again[:3], again[3] * between, again[4]) for again in await ask(changes, asked)]
+        return [(*again[:3], again[3] * between, again[4]) for again in await send(changes, requested)]
 
     _replace(ReplicatedPlane, "lead", spread)
     _replace(ReplicatedPlane, "follow", spread)

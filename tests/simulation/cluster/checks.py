@@ -151,7 +151,7 @@ class Checks:
                 offset = batch.last_offset + 1
         return offset
 
-    def on_told(self, what: str, at: tuple[str, int], offset: int, value: bytes | None) -> None:
+    def on_event(self, what: str, at: tuple[str, int], offset: int, value: bytes | None) -> None:
         """Check a record that was acknowledged to a client or read by one."""
         if at[0] == PASSING_TOPIC:
             return

@@ -89,7 +89,7 @@ class Client:
                 self.world.fail(error)  # at once: the tasks of killed processes cannot be cancelled
             nursery.cancel_scope.cancel()
 
-    async def ask(
+    async def request(
         self,
         target: Target,
         api: ApiKey,
@@ -109,23 +109,23 @@ class Client:
             try:
                 if peer is not None:
                     request = message() if callable(message) else message
-                    answer = part(await peer.request(api, request, version=version, timeout_s=TIMEOUT_S))
-                    code = getattr(answer, "error_code", ErrorCode.NONE)
+                    response = part(await peer.request(api, request, version=version, timeout_s=TIMEOUT_S))
+                    code = getattr(response, "error_code", ErrorCode.NONE)
                     if code is ErrorCode.NONE or code in accepted:
-                        return answer
+                        return response
                     self.world.tell("refused", self.name, api.name, target, code.name)
                     if self.transactional_id and code in ENDS_A_TRANSACTION:
                         raise TransactionEnded
                     gaps += (is_gap := code is ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER)
-                    is_full = code is ErrorCode.POLICY_VIOLATION and "is full" in (answer.error_message or "")
+                    is_full = code is ErrorCode.POLICY_VIOLATION and "is full" in (response.error_message or "")
                     if is_full:
                         self.world.rejections += 1
                     may_retry = code.retriable or is_full or (is_gap and gaps <= self.gaps_max)
-                    assert may_retry, f"{self.name} cannot retry {code.name} of {api.name}: {answer}"
+                    assert may_retry, f"{self.name} cannot retry {code.name} of {api.name}: {response}"
             except KafkaError:
                 if peer is not None and peer.connection is not None:
                     peer.connection.close("the request was given up")
-            self.forget(target)
+            self.evict(target)
             pause_s = min(pause_s + 0.05, 0.4)
             await trio.sleep(pause_s)
 
@@ -141,10 +141,10 @@ class Client:
     def target(self, target: Target) -> int | None:
         return self._targets.get(target)
 
-    def forget(self, target: Target) -> None:
+    def evict(self, target: Target) -> None:
         self._targets.pop(target, None)
 
-    def forget_epochs(self) -> None:
+    def clear_epochs(self) -> None:
         """Accept the lower leader epochs of a recreated topic."""
         self._targets.clear()
         self._leader_epochs.clear()
@@ -165,11 +165,11 @@ class Client:
         if target not in self._targets:
             if isinstance(target[0], int):
                 request = FindCoordinatorRequest(key_type=target[0], key=str(target[1]))
-                self._targets[target] = (await self.ask(None, ApiKey.FIND_COORDINATOR, 3, request)).node_id
+                self._targets[target] = (await self.request(None, ApiKey.FIND_COORDINATOR, 3, request)).node_id
             else:
                 topics = (MetadataRequestTopic(name=target[0]),)
                 metadata = MetadataRequest(topics=topics, allow_auto_topic_creation=False)
-                topic = await self.ask(None, ApiKey.METADATA, 9, metadata, lambda all: all.topics[0])
+                topic = await self.request(None, ApiKey.METADATA, 9, metadata, lambda all: all.topics[0])
                 found = next((each for each in topic.partitions if each.partition_index == target[1]), None)
                 if found is None or found.leader_epoch < self._leader_epochs.get(target, 0):
                     return -1
@@ -177,7 +177,7 @@ class Client:
         return self._targets[target]
 
     async def leader(self, at: At) -> int:
-        self.forget(at)
+        self.evict(at)
         return await self._find(at)
 
     async def rest(self, seconds_max: float) -> None:
@@ -191,7 +191,7 @@ class Client:
             request = CreateTopicsRequest(topics=(topic,), timeout_ms=1_500)
             outcomes = ErrorCode.TOPIC_ALREADY_EXISTS, ErrorCode.INVALID_REPLICATION_FACTOR
             while (
-                await self.ask(None, ApiKey.CREATE_TOPICS, 7, request, lambda all: all.topics[0], outcomes)
+                await self.request(None, ApiKey.CREATE_TOPICS, 7, request, lambda all: all.topics[0], outcomes)
             ).error_code is outcomes[1]:
                 await self.rest(0.4)
 
@@ -203,13 +203,13 @@ class Client:
             return ListOffsetsRequest(replica_id=-1, topics=(ListOffsetsTopic(name=at[0], partitions=(wanted,)),))
 
         return int(
-            (await self.ask(at, ApiKey.LIST_OFFSETS, 7, request, lambda all: all.topics[0].partitions[0])).offset
+            (await self.request(at, ApiKey.LIST_OFFSETS, 7, request, lambda all: all.topics[0].partitions[0])).offset
         )
 
     async def init_producer(self) -> None:
         target = (TRANSACTION, self.transactional_id) if self.transactional_id else None
         request = InitProducerIdRequest(transactional_id=self.transactional_id, transaction_timeout_ms=5_000)
-        response = await self.ask(target, ApiKey.INIT_PRODUCER_ID, 4, request)
+        response = await self.request(target, ApiKey.INIT_PRODUCER_ID, 4, request)
         self._producer_id, self._epoch, self._sequences = response.producer_id, response.producer_epoch, {}
 
     async def produce(
@@ -236,16 +236,18 @@ class Client:
         )
         data = TopicProduceData(name=at[0], partition_data=(PartitionProduceData(index=at[1], records=batch),))
         request = ProduceRequest(transactional_id=self.transactional_id, acks=-1, timeout_ms=1_500, topic_data=(data,))
-        answer = await self.ask(at, ApiKey.PRODUCE, 12, request, lambda all: all.responses[0].partition_responses[0])
-        for offset, value in enumerate(values, answer.base_offset):
-            self.world.checks.on_told("acknowledged", at, offset, None if deletes else value.encode())
-        return int(answer.base_offset)
+        response = await self.request(
+            at, ApiKey.PRODUCE, 12, request, lambda all: all.responses[0].partition_responses[0]
+        )
+        for offset, value in enumerate(values, response.base_offset):
+            self.world.checks.on_event("acknowledged", at, offset, None if deletes else value.encode())
+        return int(response.base_offset)
 
     async def end_transaction(self, *, commit: bool) -> None:
         request = EndTxnRequest(
             transactional_id=self.name, producer_id=self._producer_id, producer_epoch=self._epoch, committed=commit
         )
-        response = await self.ask((TRANSACTION, self.name), ApiKey.END_TXN, 5, request)
+        response = await self.request((TRANSACTION, self.name), ApiKey.END_TXN, 5, request)
         self._producer_id, self._epoch, self._sequences = response.producer_id, response.producer_epoch, {}
 
     async def send_offset(self, at: At, offset: int) -> None:
@@ -257,7 +259,7 @@ class Client:
             producer_epoch=self._epoch,
             topics=(txn_offset_commit.TxnOffsetCommitRequestTopic(name=at[0], partitions=(partition,)),),
         )
-        await self.ask(
+        await self.request(
             (GROUP, self.name), ApiKey.TXN_OFFSET_COMMIT, 5, request, lambda all: all.topics[0].partitions[0]
         )
 
@@ -268,7 +270,9 @@ class Client:
         def part(response: Any) -> Any:
             return response.topics[0].partitions[0] if response.error_code is ErrorCode.NONE else response
 
-        return max(0, int((await self.ask((GROUP, self.name), ApiKey.OFFSET_FETCH, 7, request, part)).committed_offset))
+        return max(
+            0, int((await self.request((GROUP, self.name), ApiKey.OFFSET_FETCH, 7, request, part)).committed_offset)
+        )
 
     async def fetch(self, at: At, offset: int) -> tuple[dict[int, str], int]:
         """Return committed values by offset, and the next fetch offset."""
@@ -291,7 +295,7 @@ class Client:
                 max_wait_ms=200 if self.world.is_writing else 10, min_bytes=1, isolation_level=1, topics=topics
             )
 
-        data: PartitionData = await self.ask(
+        data: PartitionData = await self.request(
             at, ApiKey.FETCH, 12, request, lambda all: all.responses[0].partitions[0], [ErrorCode.OFFSET_OUT_OF_RANGE]
         )
         if data.error_code is ErrorCode.OFFSET_OUT_OF_RANGE:
@@ -304,7 +308,7 @@ class Client:
             if batch.control:
                 aborting.discard(batch.producer_id)
             for record in [] if batch.control or batch.producer_id in aborting else batch.records:
-                self.world.checks.on_told("read", at, record[0], record[3])
+                self.world.checks.on_event("read", at, record[0], record[3])
                 records.append(record)
             offset = batch.last_offset + 1
         return records, offset

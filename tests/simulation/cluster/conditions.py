@@ -21,8 +21,8 @@ from ottla.broker.clock import wall_ms
 from ottla.errors import ErrorCode, KafkaError
 from tests.simulation.cluster.checks import PASSING_TOPIC
 from tests.simulation.cluster.clients import FILLER, GROUP, At, Client, TransactionEnded
+from tests.simulation.cluster.faults import swap_addresses, unplug_log_dir
 from tests.simulation.cluster.node import Node
-from tests.simulation.cluster.troubles import swap_addresses, unplug_log_dir
 
 PLAIN: Final = "plain", 0
 QUIET_TOPIC: Final = "quiet"
@@ -63,7 +63,7 @@ async def failed_follower(client: Client) -> None:
     """A follower's disk rejects writes to a segment. The record in flight is committed without it."""
     await client.init_producer()
     node = (await _replicas(client, PLAIN))[1]
-    node.may_fail = client.world.may_forget(node)
+    node.may_fail = client.world.may_lose_data(node)
     node.disk.fail("write", path_suffix=f"plain-0/{0:020}.log", times=1 << 30, errno=errno.EIO)
     await _expect_writes(client, gap_s_max=2, duration_s=2.5)
     node.disk.heal()
@@ -128,7 +128,7 @@ async def recreated_topic(client: Client) -> None:
         DeleteTopicsRequest(topic_names=(PASSING_TOPIC,), timeout_ms=1_500),
         ErrorCode.UNKNOWN_TOPIC_OR_PARTITION,
     )
-    await client.ask(None, ApiKey.DELETE_TOPICS, 5, request, lambda all: all.responses[0], (gone,))
+    await client.request(None, ApiKey.DELETE_TOPICS, 5, request, lambda all: all.responses[0], (gone,))
 
     async def write_again(client: Client) -> None:
         await client.create(PASSING_TOPIC)
@@ -214,7 +214,7 @@ async def crashed_eligible_replica(client: Client) -> None:
     lagging.kill()
     for _ in range(5):
         await client.produce(PLAIN, [FILLER])
-    crashed.loses_power = client.world.may_forget(crashed)
+    crashed.loses_power = client.world.may_lose_data(crashed)
     for node in (crashed, leader):
         node.kill()
         await trio.sleep(FENCED_AFTER_S)

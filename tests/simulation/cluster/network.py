@@ -35,7 +35,7 @@ class Link:
         self.port = port
         self._network = network
         self._ends = ends
-        self._under_way: list[deque[bytes]] = [deque(), deque()]
+        self._in_flight: list[deque[bytes]] = [deque(), deque()]
         """By sending side. An empty item is the end of the stream."""
         self._is_sending = [True, True]
         for side, end in enumerate(ends):
@@ -53,15 +53,15 @@ class Link:
             self.close(side)
 
     def _send(self, side: int, data: bytes) -> None:
-        self._under_way[side].append(data)
-        if len(self._under_way[side]) == 1:
+        self._in_flight[side].append(data)
+        if len(self._in_flight[side]) == 1:
             self._network.loop.after(self._network.delay_s(), self._deliver, side)
 
     def _deliver(self, side: int) -> None:
-        network, under_way = self._network, self._under_way[side]
+        network, in_flight = self._network, self._in_flight[side]
         sender, receiver = self.processes[side].host, self.processes[1 - side].host
-        while under_way and self._is_sending[1 - side] and network.reaches(sender, receiver):
-            data = under_way.popleft()
+        while in_flight and self._is_sending[1 - side] and network.reaches(sender, receiver):
+            data = in_flight.popleft()
             if not data:
                 self.reset()
                 return
@@ -73,11 +73,11 @@ class Link:
             except OSError:
                 continue  # `_take` will notice that the receiver has closed
             if data:
-                under_way.appendleft(data)
+                in_flight.appendleft(data)
                 break
         if not self._is_sending[1 - side]:
-            under_way.clear()
-        elif under_way:
+            in_flight.clear()
+        elif in_flight:
             network.loop.after(network.loop.random.uniform(0.01, RETRANSMIT_S), self._deliver, side)
 
     def close(self, side: int) -> None:

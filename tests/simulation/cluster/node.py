@@ -54,7 +54,7 @@ class Node:
         self.drops_pages = False
         """If set, a kill during a write is a power failure: it may occur before a failed sync is recorded."""
         self.process: ServerProcess | None = None
-        self._mend: list[Callable[[], None]] = []
+        self._repair: list[Callable[[], None]] = []
 
     def replace_disk(self) -> None:
         """Replace the disk with an empty one."""
@@ -66,8 +66,8 @@ class Node:
     def start(self) -> None:
         if self.process is None and not self.is_held:
             self.world.tell("start", self.host)
-            while self._mend:
-                self._mend.pop()()
+            while self._repair:
+                self._repair.pop()()
             self.process = ServerProcess(self)
             self.world.loop.processes.append(self.process)
             self.world.nursery.start_soon(self.process.run)
@@ -80,13 +80,13 @@ class Node:
         self.loses_power |= self.drops_pages and self.disk.is_down
         world.tell("power failure" if self.loses_power else "end", self.host)
         process.is_dead = True
-        process.forget_plane()
+        process.drop_plane()
         world.loop.processes.remove(process)
         world.network.on_death(process)
         self.disk.restart(loses_power=self.loses_power)
         if self.loses_power:
             self.boots += 1
-            self._mend += [world.network.cut(self.host, other) for other in world.hosts]
+            self._repair += [world.network.cut(self.host, other) for other in world.hosts]
         self.loses_power = self.drops_pages = False
         world.on_death(self)
 
@@ -137,14 +137,14 @@ class ServerProcess(Process):
             self.node.world.loop.unwatch(self.plane.step_fileno())
             self.node.world.loop.watch(self.plane.step_fileno(), self._on_plane_ready)
 
-    def forget_plane(self) -> None:
+    def drop_plane(self) -> None:
         if self.plane is not None:
             self.node.world.loop.unwatch(self.plane.step_fileno())
 
     def _on_plane_ready(self) -> None:
         self._plane_due_s = self.step_at_s = 0.0
         if monotonic() < self.frozen_until_s:
-            self.forget_plane()
+            self.drop_plane()
 
     def freeze(self, duration_s: float) -> None:
         """Suspend the process for a while, as SIGSTOP and SIGCONT would."""

@@ -63,7 +63,7 @@ class _Committer:
             subscribed_topic_names=("plain",),
             topic_partitions=(),
         )
-        return await self._observer.ask(TARGET, ApiKey.CONSUMER_GROUP_HEARTBEAT, 1, request, accepted=FENCED)
+        return await self._observer.request(TARGET, ApiKey.CONSUMER_GROUP_HEARTBEAT, 1, request, accepted=FENCED)
 
     async def _commit(self, member_id: str, epoch: int) -> bool:
         """Commit the next offset. Return whether it was acknowledged."""
@@ -83,7 +83,7 @@ class _Committer:
                 topics=(offset_commit.OffsetCommitRequestTopic(name="plain", partitions=partitions),),
             )
 
-        result = await self._client.ask(
+        result = await self._client.request(
             TARGET, ApiKey.OFFSET_COMMIT, 9, request, lambda all: all.topics[0].partitions[0], FENCED
         )
         if result.error_code is not ErrorCode.NONE:
@@ -102,7 +102,7 @@ class _Committer:
         def part(response: Any) -> Any:
             return response.topics[0].partitions[0] if response.error_code is ErrorCode.NONE else response
 
-        found = (await self._observer.ask(TARGET, ApiKey.OFFSET_FETCH, 7, request, part)).committed_offset
+        found = (await self._observer.request(TARGET, ApiKey.OFFSET_FETCH, 7, request, part)).committed_offset
         # A replaced coordinator may not know that yet, so only the one that has acknowledged the commit must return it.
         if self._observer.target(TARGET) == self._coordinator:
             is_right = found == self._acknowledged or found in self._repeated

@@ -33,8 +33,8 @@ from ottla.broker.share.core.records import RecordState
 from ottla.errors import ErrorCode
 from tests.simulation.cluster.checks import before
 from tests.simulation.cluster.clients import GROUP, Client, TransactionEnded
+from tests.simulation.cluster.faults import elect_preferred_leaders, reassign
 from tests.simulation.cluster.queue_limits import QueueLimits
-from tests.simulation.cluster.troubles import elect_preferred_leaders, reassign
 from tests.simulation.cluster.world import World
 
 QUEUE: Final = "jobs"
@@ -70,7 +70,7 @@ class QueueWorld(World):
     """The faults of `World`, with a queue as the only load."""
 
     operations = (elect_preferred_leaders, reassign)
-    trouble_counts = (2, 3, 4, 6)
+    fault_counts = (2, 3, 4, 6)
 
     def __init__(self, *arguments: Any, **keywords: Any) -> None:
         super().__init__(*arguments, **keywords)
@@ -106,7 +106,7 @@ class QueueWorld(World):
                 if self.random.random() < 0.3:
                     producers.start_soon(Client(self, "committer").run, produce_in_transactions)
                 await trio.sleep(self.random.uniform(0.3, 1.5))
-                await self._cause_trouble(producers, self._draw_faults())
+                await self._inject_faults(producers, self._draw_faults())
             self.is_written = True
             self.tell("written")
         await Client(self, "judge").run(self._judge)
@@ -116,12 +116,12 @@ class QueueWorld(World):
         settings = tuple(configs.AlterableConfig(name=name, value=str(value)) for name, value in GROUP_CONFIGS.items())
         group = configs.AlterConfigsResource(resource_type=ResourceType.GROUP, resource_name=QUEUE, configs=settings)
         request = configs.IncrementalAlterConfigsRequest(resources=(group,))
-        await client.ask(None, ApiKey.INCREMENTAL_ALTER_CONFIGS, 1, request, lambda all: all.responses[0])
+        await client.request(None, ApiKey.INCREMENTAL_ALTER_CONFIGS, 1, request, lambda all: all.responses[0])
         of_topic = queue_configs(QUEUE) | {"segment.ms": "3000"} | self.limits.configs
         of_topic |= {"local.retention.ms": "-2"} if self.storage else {}
         await client.create(QUEUE, configs=of_topic, partitions=self.partitions)
         await self.limits.create_delay_topic(client)
-        self.cluster_id = (await client.ask(None, ApiKey.METADATA, 9, MetadataRequest(topics=()))).cluster_id
+        self.cluster_id = (await client.request(None, ApiKey.METADATA, 9, MetadataRequest(topics=()))).cluster_id
 
     def new_jobs(self, count_max: int) -> list[str]:
         count = self.random.choice((1, self.random.randint(1, count_max)))
@@ -161,7 +161,7 @@ class QueueWorld(World):
 
     def on_delivery(self, partition: int, offset: int, count: int, job: str) -> None:
         """Check a delivery to a worker."""
-        self.checks.on_told("delivered", (QUEUE, partition), offset, job.encode())
+        self.checks.on_event("delivered", (QUEUE, partition), offset, job.encode())
         assert job not in self.aborted, f"{job} is delivered although its transaction was aborted"
         assert (partition, offset) not in self.accepted, f"{job} is delivered again after it was accepted"
         assert count <= ATTEMPTS_MAX, f"{job} is delivered {count} times"
@@ -223,7 +223,7 @@ async def _join(client: Client) -> uuid.UUID:
     world: Any = client.world
     request = ShareGroupHeartbeatRequest(group_id=QUEUE, member_id=client.name, subscribed_topic_names=(QUEUE,))
     while True:
-        response = await client.ask((GROUP, QUEUE), ApiKey.SHARE_GROUP_HEARTBEAT, 1, request)
+        response = await client.request((GROUP, QUEUE), ApiKey.SHARE_GROUP_HEARTBEAT, 1, request)
         for topic in response.assignment.topic_partitions:
             if len(topic.partitions) == world.partitions:
                 return uuid.UUID(bytes=topic.topic_id.bytes)
@@ -259,14 +259,14 @@ async def work(client: Client, partition: int) -> None:
             **(dict.fromkeys(limits, 0) if is_renewal else limits),  # type: ignore[arg-type]
         )
         lost = ErrorCode.SHARE_SESSION_NOT_FOUND, ErrorCode.INVALID_SHARE_SESSION_EPOCH
-        response = await client.ask(at, ApiKey.SHARE_FETCH, 2, request, accepted=lost)
+        response = await client.request(at, ApiKey.SHARE_FETCH, 2, request, accepted=lost)
         data = next((data for topic in response.responses for data in topic.partitions), None)
         sent, decided, epoch = decided, {}, epoch + 1
         if response.error_code or (data is not None and data.error_code):
             code = response.error_code or data.error_code  # type: ignore[union-attr]
             world.tell("refused", client.name, at, code.name)
             assert code.retriable, f"{client.name} cannot retry {data}"
-            client.forget(at)
+            client.evict(at)
             epoch, held = 0, None
             await client.rest(0.4)
         elif data is not None:

@@ -22,7 +22,7 @@ async def take(client: Client) -> None:
     earliest = configs.AlterableConfig(name="share.auto.offset.reset", value="earliest")
     group = configs.AlterConfigsResource(resource_type=GROUP_RESOURCE, resource_name=client.name, configs=(earliest,))
     request = configs.IncrementalAlterConfigsRequest(resources=(group,))
-    await client.ask(None, ApiKey.INCREMENTAL_ALTER_CONFIGS, 1, request, lambda all: all.responses[0])
+    await client.request(None, ApiKey.INCREMENTAL_ALTER_CONFIGS, 1, request, lambda all: all.responses[0])
     heartbeat = ShareGroupHeartbeatRequest(group_id=client.name, member_id="member", subscribed_topic_names=("plain",))
     accepted: set[tuple[int, int]] = set()
     while not world.is_written or len(world.history.taken) < sum(
@@ -30,7 +30,7 @@ async def take(client: Client) -> None:
         for index in range(PARTITIONS)
         for entry in world.checks.committed["plain", index].values()
     ):
-        assignment = (await client.ask((GROUP, client.name), ApiKey.SHARE_GROUP_HEARTBEAT, 1, heartbeat)).assignment
+        assignment = (await client.request((GROUP, client.name), ApiKey.SHARE_GROUP_HEARTBEAT, 1, heartbeat)).assignment
         for topic in assignment.topic_partitions if assignment else ():
             for partition in topic.partitions:
                 await _take_once(client, topic.topic_id, partition, accepted)
@@ -53,12 +53,12 @@ async def _take_once(client: Client, topic_id: uuid.UUID, partition: int, accept
             topics=(FetchTopic(topic_id=topic_id, partitions=(wanted,)),),
         )
         lost = ErrorCode.SHARE_SESSION_NOT_FOUND, ErrorCode.INVALID_SHARE_SESSION_EPOCH
-        response = await client.ask(at, ApiKey.SHARE_FETCH, 1, request, accepted=lost)
+        response = await client.request(at, ApiKey.SHARE_FETCH, 1, request, accepted=lost)
         data = next((data for topic in response.responses for data in topic.partitions), None)
         if data is not None and data.error_code is not ErrorCode.NONE:
             client.world.tell("refused", client.name, at, data.error_code.name)
             assert data.error_code.retriable, f"{client.name} cannot retry {data}"
-            client.forget(at)
+            client.evict(at)
         return data
 
     data = await fetch(0)
@@ -69,7 +69,7 @@ async def _take_once(client: Client, topic_id: uuid.UUID, partition: int, accept
     for offset in offsets:
         assert (partition, offset) not in accepted, f"{at} delivers {offset} again, which was accepted"
         value = values.get(offset, FILLER.encode())  # a record that compaction has removed was a filler record
-        client.world.checks.on_told("taken", at, offset, value)
+        client.world.checks.on_event("taken", at, offset, value)
         client.world.history.taken |= {value.decode()} - {FILLER}
     runs = [
         AcknowledgementBatch(first_offset=run.first_offset, last_offset=run.last_offset, acknowledge_types=(ACCEPT,))

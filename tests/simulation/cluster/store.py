@@ -53,7 +53,7 @@ class SimulatedStore:
         """If set, writes of write-ahead objects and fences take up to a second."""
         self.down_until_s: dict[str, float] = defaultdict(float)
         """By host."""
-        self._damages_read = False
+        self._corrupts_read = False
         self._manifests: dict[tuple[uuid.UUID, int], tuple[Manifest, int]] = {}
         """With all rows, and with the time of the claim."""
         wiring.open_store = lambda *_, **__: self
@@ -72,14 +72,14 @@ class SimulatedStore:
             raise StoreError(f"cannot {operation} {key}: 503")
 
         def land() -> None:
-            self._damages_read = fault == "damaged" and operation == "get"
+            self._corrupts_read = fault == "damaged" and operation == "get"
             try:
                 if fault == "twice":  # the response is lost, and the store's client repeats the request
                     request()
                 outcome.append(request())
             except StoreError as error:
                 outcome.append(error)
-            self._damages_read = False
+            self._corrupts_read = False
 
         delay_s = random.choice((0.002, 0.01, 0.05))
         if self.is_slow and operation == "put" and key.startswith(("wal/", "fences/")):
@@ -97,7 +97,7 @@ class SimulatedStore:
             raise ObjectMissing(f"cannot read {key}: it does not exist")
         whole = self.objects[key][0]
         content = bytearray(whole if span is None else whole[slice(*span)])
-        if self._damages_read and content:
+        if self._corrupts_read and content:
             place = self.random.randrange(len(content))
             content[place:] = self.random.choice((b"", bytes([content[place] ^ 1]) + content[place + 1 :]))
         return Fetched(memoryview(content), hashlib.md5(whole).hexdigest())

@@ -22,12 +22,12 @@ from tests.simulation.cluster import clients, store
 from tests.simulation.cluster.checks import PASSING_TOPIC, Checks
 from tests.simulation.cluster.clients import PARTITIONS, At, Client
 from tests.simulation.cluster.conditions import COMPACTS, CONDITIONS, UNDRAWN_CONDITIONS
+from tests.simulation.cluster.faults import DISK_FAULTS, FAULTS, OPERATIONS, RARE_FAULTS, elect_uncleanly
 from tests.simulation.cluster.loop import PROCESS, Loop
 from tests.simulation.cluster.network import CONTROLLER_PORT, Network
 from tests.simulation.cluster.node import Node, replace_the_machine
 from tests.simulation.cluster.offset_committer import commit_offsets
 from tests.simulation.cluster.share_consumer import take
-from tests.simulation.cluster.troubles import DISK_FAULTS, FAULTS, OPERATIONS, RARE_FAULTS, elect_uncleanly
 
 Fault = Callable[["World", Node, float], None]
 
@@ -70,7 +70,7 @@ class World(logging.Handler):
     """`digest` is a hash of every byte that crossed the network, and of when it did."""
 
     operations: Sequence[Callable[[Client], Awaitable[None]]] = OPERATIONS
-    trouble_counts: Sequence[int] = (2, 3, 4, 6, 10)
+    fault_counts: Sequence[int] = (2, 3, 4, 6, 10)
 
     def __init__(
         self,
@@ -110,7 +110,7 @@ class World(logging.Handler):
         self._end = end
         self._is_harsh = is_harsh
         self._is_verbose = is_verbose
-        self._forgetful: Node | None = None
+        self._lossy: Node | None = None
         self.syncs_each_write = self.random.random() < 0.25
         """If set, all nodes may lose power, even at the same time."""
         self.compacts = COMPACTS.get(self._condition or "", self.random.random() < (0.6 if is_harsh else 0.3))
@@ -173,10 +173,10 @@ class World(logging.Handler):
                 self.tell(node.host, at, plane.partition(*at).offsets(), plane.replicas(*at))  # type: ignore[union-attr]
         self._end("".join(traceback.format_exception(error)))
 
-    def may_forget(self, node: Node) -> bool:
+    def may_lose_data(self, node: Node) -> bool:
         """At most one node may lose data. With `min.insync.replicas=2` Kafka guarantees nothing if a second does."""
-        self._forgetful = self._forgetful or node
-        return self._forgetful is node or self.storage == "diskless"
+        self._lossy = self._lossy or node
+        return self._lossy is node or self.storage == "diskless"
 
     def on_death(self, node: Node) -> None:
         self.loop.after(self.random.choice((0.05, 0.3, 1, 3, 5)), node.start)
@@ -204,7 +204,7 @@ class World(logging.Handler):
             async with trio.open_nursery() as copier:
                 if "copied" in self.loads:
                     copier.start_soon(Client(self, "copier").run, clients.copy)
-                await self._write_through_trouble()
+                await self._write_during_faults()
                 self.is_written = True
                 self.tell("written")
             self.is_copied = True
@@ -214,7 +214,7 @@ class World(logging.Handler):
 
     async def _create_topics(self, client: Client) -> None:
         await client.create(*self.topics)
-        self.cluster_id = (await client.ask(None, ApiKey.METADATA, 9, MetadataRequest(topics=()))).cluster_id
+        self.cluster_id = (await client.request(None, ApiKey.METADATA, 9, MetadataRequest(topics=()))).cluster_id
 
     async def _live_through(self, client: Client, condition: str) -> None:
         self.tell("CONDITION", condition)
@@ -232,7 +232,7 @@ class World(logging.Handler):
         faults = self.random.sample(FAULTS, self.random.choice((4, 8, len(FAULTS))))
         return [*faults, *DISK_FAULTS * self._is_harsh, *store.STORE_FAULTS * bool(self.storage)]
 
-    async def _write_through_trouble(self) -> None:
+    async def _write_during_faults(self) -> None:
         random, faults = self.random, self._draw_faults()
         async with trio.open_nursery() as writers:
             for partition in range(PARTITIONS):
@@ -244,27 +244,27 @@ class World(logging.Handler):
             await trio.sleep(random.uniform(0, 1))
             if self._condition is not None:
                 await Client(self, "witness").run(self._live_through, self._condition)
-            await self._cause_trouble(writers, faults)
+            await self._inject_faults(writers, faults)
 
-    async def _cause_trouble(self, nursery: trio.Nursery, faults: Sequence[Fault]) -> None:
+    async def _inject_faults(self, nursery: trio.Nursery, faults: Sequence[Fault]) -> None:
         """Inject faults and start operations, and then let the cluster heal."""
         random = self.random
         self.network.is_calm = False
-        count = random.choice(self.trouble_counts) + 6 * self._is_harsh
+        count = random.choice(self.fault_counts) + 6 * self._is_harsh
         # Halve the faults after an extra scenario, so that all runs take about equally long.
         for _ in range(count if self._condition is None else count // 2):
             running = [node for node in self.nodes if node.process is not None]
             if random.random() < 0.2 or not running:
                 operation = random.choice(self.operations)
-                self.tell("TROUBLE", operation.__name__)
+                self.tell("FAULT", operation.__name__)
                 nursery.start_soon(Client(self, "admin").run, operation)
             else:
                 fault, node, duration_s = random.choice(faults), random.choice(running), random.choice(DURATIONS_S)
-                self.tell("TROUBLE", fault.__name__, node.host, duration_s)
+                self.tell("FAULT", fault.__name__, node.host, duration_s)
                 fault(self, node, duration_s)
                 if self.conditions.random() < RARE_FAULT_SHARE:
                     fault, node = self.conditions.choice(RARE_FAULTS), self.conditions.choice(self.brokers)
-                    self.tell("TROUBLE", fault.__name__, node.host, duration_s)
+                    self.tell("FAULT", fault.__name__, node.host, duration_s)
                     fault(self, node, duration_s)
             await trio.sleep(random.choice((0, 0.01, 0.1, 0.5, 1, 2, 3)))
         self.tell("healing")
@@ -302,7 +302,7 @@ class World(logging.Handler):
         return replicas
 
     async def _replicas_if_whole(self, client: Client, *, is_idle: bool) -> dict[At, tuple[int, ...]]:
-        metadata = await client.ask(None, ApiKey.METADATA, 9, MetadataRequest(topics=None))
+        metadata = await client.request(None, ApiKey.METADATA, 9, MetadataRequest(topics=None))
         processes = {node.node_id: node.process for node in self.nodes if node.process and node.process.is_ready}
         if any(node.settings["log.dirs"] != ",".join(node.log_dirs) for node in self.nodes):
             return {}

@@ -68,7 +68,7 @@ class Broker:
             return
         world = self.world
         world.after(world.random.randint(STEP_MS // 2, STEP_MS), self.step, life)
-        world.ask_metadata(self)
+        world.fetch_metadata(self)
         if world.now_ms >= self.heartbeat_due_ms:
             self.heartbeat_due_ms = world.now_ms + HEARTBEAT_MS
             self._register() if self.epoch < 0 else self._heartbeat()
@@ -89,7 +89,7 @@ class Broker:
             log_dirs=(uuid.UUID(int=1000 + self.node),),
             previous_broker_epoch=self.previous_epoch,
         )
-        self.world.ask_controller(self, request, self._on_registered)
+        self.world.call_controller(self, request, self._on_registered)
 
     def _on_registered(self, response: BrokerRegistrationResponse) -> None:
         if response.error_code is ErrorCode.NONE:
@@ -103,7 +103,7 @@ class Broker:
             current_metadata_offset=self.image.offset,
             want_shut_down=self.wants_to_go,
         )
-        self.world.ask_controller(self, request, self._on_heard)
+        self.world.call_controller(self, request, self._on_heard)
 
     def _on_heard(self, response: BrokerHeartbeatResponse) -> None:
         if response.error_code in (ErrorCode.STALE_BROKER_EPOCH, ErrorCode.BROKER_ID_NOT_REGISTERED):
@@ -171,24 +171,24 @@ class Broker:
             topics=(AlterPartitionRequestTopicData(topic_id=at[0], partitions=(partition,)),),
         )
 
-        def on_answer(response: AlterPartitionResponse) -> None:
+        def on_response(response: AlterPartitionResponse) -> None:
             if replica.role is not role or response.error_code is not ErrorCode.NONE:
                 return
-            answer = response.topics[0].partitions[0]
-            if answer.error_code is ErrorCode.NONE:
+            reply = response.topics[0].partitions[0]
+            if reply.error_code is ErrorCode.NONE:
                 led = Leader(
-                    leader_epoch=answer.leader_epoch,
-                    partition_epoch=answer.partition_epoch,
+                    leader_epoch=reply.leader_epoch,
+                    partition_epoch=reply.partition_epoch,
                     replicas=role.replicas,
-                    isr=answer.isr,
+                    isr=reply.isr,
                 )
-                if answer.leader_epoch == role.leader_epoch:
+                if reply.leader_epoch == role.leader_epoch:
                     self._take_role(at, led)
-            elif answer.error_code is ErrorCode.INELIGIBLE_REPLICA:
-                replica.refuse_proposal()
+            elif reply.error_code is ErrorCode.INELIGIBLE_REPLICA:
+                replica.reject_proposal()
                 self.proposal_due_ms[at] = self.world.now_ms + RETRY_MS
 
-        self.world.ask_controller(self, request, on_answer)
+        self.world.call_controller(self, request, on_response)
 
     def on_fetch(self, at: At, fetch: Fetch) -> Fetched | None:
         replica = self.replicas.get(at)

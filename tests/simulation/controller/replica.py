@@ -151,7 +151,7 @@ class Replica:
         self.proposed = [(node, -1 if node == self.node else self.progress[node].broker_epoch) for node in isr]
         return self.proposed
 
-    def refuse_proposal(self) -> None:
+    def reject_proposal(self) -> None:
         """Handle a rejection by the controller."""
         self.proposed = None
 

@@ -66,9 +66,9 @@ class World:
         self.leaders: dict[tuple[At, int], int] = {}
         self.acknowledged: dict[At, dict[int, int]] = defaultdict(dict)
         """Numbers by offset."""
-        self.damaged: set[int] = set()
+        self.corrupted: set[int] = set()
         """Brokers that crashed and have not rejoined all ISRs since."""
-        self.forgetful: set[int] = set()
+        self.lossy: set[int] = set()
         """The brokers in `damaged` that lost the tails of their logs."""
         self.cut: set[tuple[int, int]] = set()
         """Blocked (sender, receiver) pairs; 0 is the controller."""
@@ -127,15 +127,15 @@ class World:
         if deadline_ms is not None and deadline_ms <= self.now_ms:
             self.decide(self.controller.on_tick(self.now_ms))
 
-    def decide(self, records: Any, answer: Callable[[], None] | None = None) -> None:
+    def decide(self, records: Any, respond: Callable[[], None] | None = None) -> None:
         """Replay and propose a batch. Respond once it and all earlier batches are committed."""
         self.controller.replay(records)
         self.log += records
         if records:
             self.after(self.random.randint(1, 15), self._commit, self.term, len(self.log))
-        if answer is not None:
-            self.waiting.append((len(self.log), answer))
-            self._answer()
+        if respond is not None:
+            self.waiting.append((len(self.log), respond))
+            self._respond()
 
     def _commit(self, term: int, end: int) -> None:
         if term != self.term or end <= self.image.offset + 1:
@@ -147,33 +147,33 @@ class World:
             for index in indexes:
                 was = None if old is None else old.partitions.get(index)
                 self._check((topic_id, index), was, self.image.topics[topic_id].partitions[index])
-        self._answer()
+        self._respond()
 
-    def _answer(self) -> None:
-        ready = [answer for end, answer in self.waiting if end <= self.image.offset + 1]
-        self.waiting = [(end, answer) for end, answer in self.waiting if end > self.image.offset + 1]
-        for answer in ready:
-            answer()
+    def _respond(self) -> None:
+        ready = [respond for end, respond in self.waiting if end <= self.image.offset + 1]
+        self.waiting = [(end, respond) for end, respond in self.waiting if end > self.image.offset + 1]
+        for respond in ready:
+            respond()
 
-    def ask_controller(self, broker: Broker, request: Any, on_answer: Callable[[Any], None]) -> None:
+    def call_controller(self, broker: Broker, request: Any, on_response: Callable[[Any], None]) -> None:
         life = broker.life
 
         def arrive() -> None:
             try:
                 result = self.controller.handle(request, now_ms=self.now_ms, next_offset=len(self.log))
-            except Rejected as refused:
+            except Rejected as rejected:
                 assert isinstance(request, BrokerRegistrationRequest)
-                self.carry((0, broker.node), come_back, BrokerRegistrationResponse(error_code=refused.code))
+                self.carry((0, broker.node), come_back, BrokerRegistrationResponse(error_code=rejected.code))
                 return
             self.decide(result.records, lambda: self.carry((0, broker.node), come_back, result.response))
 
         def come_back(response: Any) -> None:
             if broker.is_up and broker.life == life:
-                on_answer(response)
+                on_response(response)
 
         self.carry((broker.node, 0), arrive)
 
-    def ask_metadata(self, broker: Broker) -> None:
+    def fetch_metadata(self, broker: Broker) -> None:
         image, life = self.image, broker.life
         if image.offset > broker.image.offset:
             way = (0, broker.node)
@@ -276,18 +276,18 @@ class World:
         number of processes may die, because their writes survive.
         """
         broker = self.random.choice([*self.brokers.values()])
-        self.damaged = {node for node in self.damaged if not self.is_whole(self.brokers[node])}
-        self.forgetful &= self.damaged
-        if not broker.is_up or self.forgetful - {broker.node}:
+        self.corrupted = {node for node in self.corrupted if not self.is_whole(self.brokers[node])}
+        self.lossy &= self.corrupted
+        if not broker.is_up or self.lossy - {broker.node}:
             return
         broker.crash()
-        if self.elr and not self.damaged - {broker.node}:
+        if self.elr and not self.corrupted - {broker.node}:
             for replica in broker.replicas.values():
                 del replica.log[self.random.randint(max(0, len(replica.log) - 5), len(replica.log)) :]
-            self.forgetful.add(broker.node)
-        self.damaged.add(broker.node)
+            self.lossy.add(broker.node)
+        self.corrupted.add(broker.node)
 
-    def trouble(self) -> None:
+    def inject_fault(self) -> None:
         """Inject a random fault."""
         random = self.random
         kind = random.randrange(18)

@@ -181,7 +181,7 @@ class ClusterNode:
                 cluster_id=lambda: self.cluster_id,
                 leader_id=lambda: self._leader.node_id,
                 on_nodes_changed=self.on_voters,
-                serve_admin=AdminApi(self, lambda: self.cluster_id, self._runtime, security.listeners, config).answer,
+                serve_admin=AdminApi(self, lambda: self.cluster_id, self._runtime, security.listeners, config).respond,
             )
         self._link = ControllerLink(self._peers, self._leader, node_id=membership.node_id, runtime=self._runtime)
 
@@ -341,9 +341,9 @@ class ClusterNode:
         if isinstance(request, DescribeQuorumRequest):
             known = self._reported_voters if self._runtime is None else self._runtime.quorum.voters()
             voters = [voter.node_id for voter in known] or list(self._membership.voters)
-            ask = partial(self._link.ask, request)
-            return (await unless_majority_lost(ask, self._membership.node_id, voters, self._peers))[0]
-        response, offset = await self._link.ask(request)
+            send = partial(self._link.request, request)
+            return (await unless_majority_lost(send, self._membership.node_id, voters, self._peers))[0]
+        response, offset = await self._link.request(request)
         if offset >= 0:
             await self._relay.wait_published(offset)
         return response
@@ -401,7 +401,7 @@ class ClusterNode:
     async def _greet(self, voter: int, connection: Connection) -> None:
         hello = Hello(
             node_id=self._membership.node_id,
-            asks_for=voter,
+            expected_node_id=voter,
             cluster_id=self.cluster_id,
             incarnation_id=self._incarnation_id,
             directory_id=self._directory_id,
@@ -414,21 +414,21 @@ class ClusterNode:
         except ConnectionLost:
             if (wrong := await explain_non_controller(connection.address, self._security.to_controllers)) is None:
                 raise
-            welcome = Welcome(node_id=-1, refusal=wrong)
-        if welcome.refusal is not None:
-            if welcome.refusal != self._rejections.get(voter):
-                log.error("rejected_by_controller", controller=voter, reason=welcome.refusal)
-            self._rejections[voter] = welcome.refusal
+            welcome = Welcome(node_id=-1, rejection=wrong)
+        if welcome.rejection is not None:
+            if welcome.rejection != self._rejections.get(voter):
+                log.error("rejected_by_controller", controller=voter, reason=welcome.rejection)
+            self._rejections[voter] = welcome.rejection
             if welcome.may_pass:
                 if welcome.node_id >= 0 and trio.current_time() > self._duplicate_until_s:
-                    raise InvalidDataDirectory(f"the controllers rejected this node: {welcome.refusal}")
-                raise KafkaError(ErrorCode.DUPLICATE_BROKER_REGISTRATION, welcome.refusal)
+                    raise InvalidDataDirectory(f"the controllers rejected this node: {welcome.rejection}")
+                raise KafkaError(ErrorCode.DUPLICATE_BROKER_REGISTRATION, welcome.rejection)
             # The address of one controller may briefly lead to another, for example while a DNS entry is stale.
             is_misrouted = welcome.node_id != voter and welcome.cluster_id == self._known_cluster_id is not None
             is_majority = len(self._rejections) > len(self._membership.voters) // 2
             if is_majority and not is_misrouted and not self._relay.has_cluster_id.is_set():
-                raise InvalidDataDirectory(f"the controllers rejected this node: {welcome.refusal}")
-            raise KafkaError(ErrorCode.INVALID_REQUEST, welcome.refusal)
+                raise InvalidDataDirectory(f"the controllers rejected this node: {welcome.rejection}")
+            raise KafkaError(ErrorCode.INVALID_REQUEST, welcome.rejection)
         self._rejections.pop(voter, None)
         self._duplicate_until_s = math.inf
         if self._runtime is None:

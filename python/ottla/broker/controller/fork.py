@@ -35,7 +35,7 @@ class Fork:
         self._stored = fork_id
         return True
 
-    def refusal(self, node_id: int, fork_id: int | None) -> str | None:
+    def rejection(self, node_id: int, fork_id: int | None) -> str | None:
         """Return why another controller must not connect, or None."""
         if self.id is None or fork_id is None or fork_id == self.id:
             return None

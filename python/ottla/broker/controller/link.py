@@ -39,7 +39,7 @@ class ControllerLink:
         self._runtime = runtime
         self._next = 0
 
-    async def ask(self, request: Any) -> tuple[Any, int]:
+    async def request(self, request: Any) -> tuple[Any, int]:
         """Return the response and the last offset of the resulting change (-1 if nothing changed).
 
         As in Kafka, a request may be executed twice if a controller fails before it responds.
@@ -59,8 +59,8 @@ class ControllerLink:
             return await runtime.decide(request)
 
         async def remote(peer: Peer) -> tuple[Any, int]:
-            answer = await peer.call(messages.CONTROLLER, body, timeout_s=REQUEST_TIMEOUT_S)
-            offset, response = decode_outcome(answer)
+            encoded = await peer.call(messages.CONTROLLER, body, timeout_s=REQUEST_TIMEOUT_S)
+            offset, response = decode_outcome(encoded)
             return decode_value(response_class, response), offset
 
         return await self._with_retries(local, remote)

@@ -81,7 +81,7 @@ class AdminApi:
         self._listeners = listeners
         self._config = config
 
-    async def answer(self, caller: Caller, frame: RequestFrame) -> bytes:
+    async def respond(self, caller: Caller, frame: RequestFrame) -> bytes:
         """Return the response frame.
 
         Raises:
@@ -95,9 +95,9 @@ class AdminApi:
             raise MalformedMessage(f"a controller does not serve API key {frame.key}: clients connect to a broker")
         api, version = ApiKey(frame.key), frame.version
         if not API_VERSIONS[api][0] <= version <= API_VERSIONS[api][1]:
-            refusal = unsupported(api, version, frame.correlation_id)
-            if isinstance(refusal, bytes):
-                return refusal
+            rejection = unsupported(api, version, frame.correlation_id)
+            if isinstance(rejection, bytes):
+                return rejection
             raise MalformedMessage(f"{api.name} version {version} is not supported")
         work.is_large = len(frame.body) >= LARGE_BYTES_MIN
         body = (

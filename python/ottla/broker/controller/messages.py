@@ -38,7 +38,7 @@ class Hello(Struct, frozen=True, kw_only=True):
     """The handshake request, in which a node identifies itself."""
 
     node_id: int
-    asks_for: int
+    expected_node_id: int
     """The id of the node that the sender expects to reach."""
     cluster_id: str | None = None
     """None if the node is new and does not know its cluster id yet."""
@@ -60,7 +60,7 @@ class Welcome(Struct, frozen=True, kw_only=True):
     node_id: int
     cluster_id: str | None = None
     leader_id: int = -1
-    refusal: str | None = None
+    rejection: str | None = None
     """The reason for rejecting the node, or None if it is accepted."""
     may_pass: bool = False
     """Whether the rejection is temporary, so that a retry may succeed."""

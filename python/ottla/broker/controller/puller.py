@@ -66,8 +66,8 @@ class MetadataPuller:
                 part = decode_part(await peer.call(messages.METADATA, encode_value(request), timeout_s=timeout_s))
                 # Offsets without a record are the quorum's control records, which may change the voters.
                 if part.is_snapshot or part.last_offset - request.offset > len(part.records):
-                    answer = await peer.call(messages.VOTERS, b"", timeout_s=timeout_s)
-                    self._on_voters(decode_value(Welcome, answer).voters)
+                    encoded = await peer.call(messages.VOTERS, b"", timeout_s=timeout_s)
+                    self._on_voters(decode_value(Welcome, encoded).voters)
             except (KafkaError, MalformedMessage) as error:
                 if isinstance(error, KafkaError) and error.code is ErrorCode.REQUEST_TIMED_OUT:
                     timeout_s = min(2 * timeout_s, 30.0)  # a large snapshot takes longer

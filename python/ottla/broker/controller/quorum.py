@@ -251,12 +251,12 @@ class QuorumRuntime:
             )
 
         try:
-            quorum, writer, (torn_bytes, damaged_snapshots, batches) = await in_thread(opened)
+            quorum, writer, (torn_bytes, corrupt_snapshots, batches) = await in_thread(opened)
         except ValueError as error:
             raise InvalidConfig(str(error)) from error
         if torn_bytes:
             log.warning("metadata_log_tail_truncated", bytes=torn_bytes)
-        for reason in damaged_snapshots:
+        for reason in corrupt_snapshots:
             log.warning("metadata_snapshot_corrupt", reason=reason)
         log.info("metadata_log_opened", batches=batches, directory=settings.directory)
         return quorum, writer

@@ -168,23 +168,25 @@ class ControllerService:
     # Handshakes and failure detection
 
     def _welcome(self, caller: Caller, hello: Hello) -> Welcome:
-        own_id, refusal, may_pass = self._cluster_id(), None, False
+        own_id, rejection, may_pass = self._cluster_id(), None, False
         incarnation, others = self._callers.get(hello.node_id, ("", set()))
         if not 0 <= hello.node_id < 2**31 - 1:
             raise MalformedMessage(f"{hello.node_id} is not a valid node id")
-        if hello.asks_for != self._node_id:
-            refusal = f"this is node {self._node_id}, not {hello.asks_for}: controller.quorum.voters differ"
+        if hello.expected_node_id != self._node_id:
+            rejection = f"this is node {self._node_id}, not {hello.expected_node_id}: controller.quorum.voters differ"
         elif None not in (own_id, hello.cluster_id) and own_id != hello.cluster_id:
-            refusal = f"this is cluster {own_id}, the log directories of node {hello.node_id} are of {hello.cluster_id}"
-            refusal += ": correct log.dirs or controller.quorum.voters"
+            rejection = (
+                f"this is cluster {own_id}, the log directories of node {hello.node_id} are of {hello.cluster_id}"
+            )
+            rejection += ": correct log.dirs or controller.quorum.voters"
         elif hello.node_id == self._node_id or (others and incarnation != hello.incarnation_id):
-            refusal = f"another node with id {hello.node_id} is running: give each node a unique node.id"
+            rejection = f"another node with id {hello.node_id} is running: give each node a unique node.id"
             # The other node with this id may have just been killed, so a retry can succeed.
             may_pass = hello.node_id != self._node_id
         else:
-            refusal = self._check_fork(hello)
-        if refusal is not None:
-            log.warning("node_rejected", peer=caller.peer, node=hello.node_id, reason=refusal)
+            rejection = self._check_fork(hello)
+        if rejection is not None:
+            log.warning("node_rejected", peer=caller.peer, node=hello.node_id, reason=rejection)
         else:
             caller.node_id = hello.node_id
             others.add(caller)
@@ -195,7 +197,7 @@ class ControllerService:
             node_id=self._node_id,
             cluster_id=own_id,
             leader_id=self._leader_id(),
-            refusal=refusal,
+            rejection=rejection,
             may_pass=may_pass,
             voters=self._runtime.quorum.voters(),
         )
@@ -208,7 +210,7 @@ class ControllerService:
                     caller.close("this controller has joined a restored cluster")  # they may be of the old one
         except OSError as error:
             return f"this controller cannot write its metadata directory: {error}"
-        return self._fork.refusal(hello.node_id, hello.fork_id)
+        return self._fork.rejection(hello.node_id, hello.fork_id)
 
     def _on_closed(self, caller: Caller) -> None:
         _, callers = self._callers.get(caller.node_id, ("", set()))

@@ -100,21 +100,21 @@ class GroupApi:
         has_forks, is_member = FORK_POINTS in image.configs, request.generation_id_or_member_epoch >= 0
         needs_checks = has_forks and not is_member
         end = self._log_end_offset if needs_checks and is_recent(image, context.now.wall_ms) else None
-        for asked in request.topics:
+        for requested in request.topics:
             if uses_ids:
-                topic = None if asked.topic_id is None else image.topics.get(asked.topic_id)
+                topic = None if requested.topic_id is None else image.topics.get(requested.topic_id)
             else:
-                topic = image.topic(asked.name)
+                topic = image.topic(requested.name)
             existing = {} if topic is None else topic.partitions
-            known = asked.partitions
+            known = requested.partitions
             unknown = [p.partition_index for p in known if p.partition_index not in existing]
             if unknown or topic is None:
                 missing = ErrorCode.UNKNOWN_TOPIC_ID if uses_ids else ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
                 error = missing if topic is None else ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
                 rejected.append(
                     OffsetCommitResponseTopic(
-                        name=asked.name,
-                        topic_id=asked.topic_id,
+                        name=requested.name,
+                        topic_id=requested.topic_id,
                         partitions=tuple(
                             OffsetCommitResponsePartition(partition_index=p, error_code=error) for p in unknown
                         ),
@@ -171,29 +171,31 @@ class GroupApi:
             topics = tuple(
                 OffsetFetchRequestTopics(name=t.name, partition_indexes=t.partition_indexes) for t in request.topics
             )
-        asked = OffsetFetchRequestGroup(group_id=request.group_id, topics=topics)
-        group = await self._fetch(context, asked, is_stable=request.require_stable)
+        requested = OffsetFetchRequestGroup(group_id=request.group_id, topics=topics)
+        group = await self._fetch(context, requested, is_stable=request.require_stable)
         return await offload(partial(_single_group_response, context, group))
 
     async def _fetch(
-        self, context: RequestContext, asked: OffsetFetchRequestGroup, *, is_stable: bool
+        self, context: RequestContext, requested: OffsetFetchRequestGroup, *, is_stable: bool
     ) -> OffsetFetchResponseGroup:
         await pause()
         unknown: list[OffsetFetchResponseTopics] = []
-        if asked.topics is not None:
-            asked, unknown = await offload(partial(self._with_names_and_ids, context, asked))
+        if requested.topics is not None:
+            requested, unknown = await offload(partial(self._with_names_and_ids, context, requested))
         try:
-            partition = self.coordinator.partition_for(asked.group_id)
+            partition = self.coordinator.partition_for(requested.group_id)
             if is_stable:
-                answered = await self._write_and_wait(
-                    context, asked.group_id, lambda machine, caller, _: machine.offsets.fetch_stable(asked, caller)
+                result = await self._write_and_wait(
+                    context,
+                    requested.group_id,
+                    lambda machine, caller, _: machine.offsets.fetch_stable(requested, caller),
                 )
                 self.coordinator.check_leadership(partition)
             else:
-                answered = self.coordinator.runtime.read(partition, lambda machine, _: machine.offsets.fetch(asked))
+                result = self.coordinator.runtime.read(partition, lambda machine, _: machine.offsets.fetch(requested))
         except KafkaError as failure:
-            return _fetch_error(context, asked, failure.code)
-        found, image = cast(OffsetFetchResponseGroup, answered), self.metadata.image
+            return _fetch_error(context, requested, failure.code)
+        found, image = cast(OffsetFetchResponseGroup, result), self.metadata.image
         if FORK_POINTS in image.configs:
             found = replace(found, topics=tuple(without_earlier_epochs(image, topic) for topic in found.topics))
         if context.version >= _TOPIC_IDS_VERSION and found.error_code is ErrorCode.NONE:
@@ -203,44 +205,44 @@ class GroupApi:
         return found
 
     def _with_names_and_ids(
-        self, context: RequestContext, asked: OffsetFetchRequestGroup
+        self, context: RequestContext, requested: OffsetFetchRequestGroup
     ) -> tuple[OffsetFetchRequestGroup, list[OffsetFetchResponseTopics]]:
         """Resolve topic ids to names and vice versa. Also return the response entries for unknown ids."""
         image = self.metadata.image
         if context.version < _TOPIC_IDS_VERSION:
             topic_ids = image.topic_ids
             return replace(
-                asked, topics=tuple(replace(t, topic_id=topic_ids.get(t.name)) for t in asked.topics or ())
+                requested, topics=tuple(replace(t, topic_id=topic_ids.get(t.name)) for t in requested.topics or ())
             ), []
         known: list[OffsetFetchRequestTopics] = []
         unknown: list[OffsetFetchResponseTopics] = []
-        for wanted in asked.topics or ():
+        for wanted in requested.topics or ():
             topic = None if wanted.topic_id is None else image.topics.get(wanted.topic_id)
             if topic is not None:
                 known.append(replace(wanted, name=topic.name))
             else:
                 unknown.append(_fetched_error(wanted, ErrorCode.UNKNOWN_TOPIC_ID))
-        return replace(asked, topics=tuple(known)), unknown
+        return replace(requested, topics=tuple(known)), unknown
 
     async def handle_offset_delete(self, context: RequestContext, request: OffsetDeleteRequest) -> OffsetDeleteResponse:
         image = self.metadata.image
         rejected: list[OffsetDeleteResponseTopic] = []
         accepted: list[OffsetDeleteRequestTopic] = []
-        for asked in request.topics:
-            topic = image.topic(asked.name)
+        for requested in request.topics:
+            topic = image.topic(requested.name)
             existing = {} if topic is None else topic.partitions
             unknown = tuple(
                 OffsetDeleteResponsePartition(
                     partition_index=p.partition_index, error_code=ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
                 )
-                for p in asked.partitions
+                for p in requested.partitions
                 if p.partition_index not in existing
             )
             if unknown or topic is None:
-                rejected.append(OffsetDeleteResponseTopic(name=asked.name, partitions=unknown))
-            known = tuple(p for p in asked.partitions if p.partition_index in existing)
+                rejected.append(OffsetDeleteResponseTopic(name=requested.name, partitions=unknown))
+            known = tuple(p for p in requested.partitions if p.partition_index in existing)
             if known:
-                accepted.append(replace(asked, partitions=known))
+                accepted.append(replace(requested, partitions=known))
         passed_on = replace(request, topics=tuple(accepted))
         response = cast(
             OffsetDeleteResponse,
@@ -355,11 +357,13 @@ def _fetched_error(wanted: OffsetFetchRequestTopics, error: ErrorCode) -> Offset
     )
 
 
-def _fetch_error(context: RequestContext, asked: OffsetFetchRequestGroup, error: ErrorCode) -> OffsetFetchResponseGroup:
+def _fetch_error(
+    context: RequestContext, requested: OffsetFetchRequestGroup, error: ErrorCode
+) -> OffsetFetchResponseGroup:
     """Build a group's error response. Version 1 reports errors per partition, so it repeats the requested topics."""
-    topics = asked.topics if context.version < 2 else None
+    topics = requested.topics if context.version < 2 else None
     return OffsetFetchResponseGroup(
-        group_id=asked.group_id,
+        group_id=requested.group_id,
         error_code=error,
         topics=tuple(_fetched_error(t, ErrorCode.NONE) for t in topics or ()),
     )

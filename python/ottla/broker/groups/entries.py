@@ -11,13 +11,13 @@ TopicT = TypeVar("TopicT", bound=Struct)
 
 
 def merged(
-    rejected: Sequence[TopicT], answered: Sequence[TopicT], key: Callable[[TopicT], object]
+    rejected: Sequence[TopicT], accepted: Sequence[TopicT], key: Callable[[TopicT], object]
 ) -> tuple[TopicT, ...]:
     """Merge into one entry per topic, rejected partitions first. Without rejections, nothing is merged, as in Kafka."""
     if not rejected:
-        return tuple(answered)
+        return tuple(accepted)
     found: dict[object, tuple[TopicT, list[Any]]] = {}
     topic: Any
-    for topic in (*rejected, *answered):
+    for topic in (*rejected, *accepted):
         found.setdefault(key(topic), (topic, []))[1].extend(topic.partitions)
     return tuple(structs.replace(first, partitions=tuple(partitions)) for first, partitions in found.values())

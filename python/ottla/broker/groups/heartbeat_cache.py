@@ -45,27 +45,27 @@ class HeartbeatCache:
     def __len__(self) -> int:
         return len(self._members)
 
-    def __contains__(self, answer: CachedResponseHandle) -> bool:
-        return answer in self._members
+    def __contains__(self, cached: CachedResponseHandle) -> bool:
+        return cached in self._members
 
     def add(self, member: GroupMember, connection: Connection, request: Request, response: bytes) -> None:
         """Have the data plane repeat `response` for identical requests on this connection."""
         connection.evict(ApiKey.HEARTBEAT)
-        answer = self._plane.cache_response(connection.session_id, request, response)
-        self.track(answer, member)
-        connection.on_evict[ApiKey.HEARTBEAT] = partial(self.withdraw, (answer,))
+        cached = self._plane.cache_response(connection.session_id, request, response)
+        self.track(cached, member)
+        connection.on_evict[ApiKey.HEARTBEAT] = partial(self.withdraw, (cached,))
 
-    def track(self, answer: CachedResponseHandle, member: GroupMember) -> None:
-        """Withdraw `answer` when the member's group changes, and report its use as heartbeats."""
-        self._members[answer] = member
+    def track(self, cached: CachedResponseHandle, member: GroupMember) -> None:
+        """Withdraw `cached` when the member's group changes, and report its use as heartbeats."""
+        self._members[cached] = member
         groups = self._of_partitions.setdefault(member.partition, {})
-        groups.setdefault(member.group_id, set()).add(answer)
+        groups.setdefault(member.group_id, set()).add(cached)
 
     def withdraw_groups(self, partition: int, group_ids: Iterable[str]) -> None:
         """Evict the responses of groups that have changed."""
         groups = self._of_partitions.get(partition)
         if groups:
-            self.withdraw([answer for group_id in group_ids for answer in groups.get(group_id, ())])
+            self.withdraw([cached for group_id in group_ids for cached in groups.get(group_id, ())])
 
     def withdraw_partition(self, partition: int) -> None:
         """Evict the responses of a partition whose shard was stopped or restarted."""
@@ -78,20 +78,20 @@ class HeartbeatCache:
     def report_heartbeats(self, partition: int) -> None:
         """Report the heartbeats served from the cache to the partition's state machine."""
         for of_group in list(self._of_partitions.get(partition, {}).values()):
-            for answer in list(of_group):
-                heard_ms = answer.take_last_sent_ms()
+            for cached in list(of_group):
+                heard_ms = cached.take_last_sent_ms()
                 if heard_ms is not None:
-                    self._report_heartbeat(self._members[answer], heard_ms)
+                    self._report_heartbeat(self._members[cached], heard_ms)
 
-    def withdraw(self, answers: Iterable[CachedResponseHandle]) -> None:
+    def withdraw(self, responses: Iterable[CachedResponseHandle]) -> None:
         """Evict these responses, unless they are evicted already."""
-        for answer in answers:
-            member = self._members.pop(answer, None)
+        for cached in responses:
+            member = self._members.pop(cached, None)
             if member is None:
                 continue
-            heard_ms = answer.withdraw()
+            heard_ms = cached.withdraw()
             groups = self._of_partitions[member.partition]
-            groups[member.group_id].discard(answer)
+            groups[member.group_id].discard(cached)
             if not groups[member.group_id]:
                 del groups[member.group_id]
                 if not groups:

@@ -111,7 +111,7 @@ class GroupLag:
                 offsets = log.offsets()
                 found[partition] = offsets.log_start_offset, offsets.high_watermark
 
-        async def ask(leader: int) -> None:
+        async def query_leader(leader: int) -> None:
             with suppress(KafkaError):
                 starts = await self._list_offsets(leader, elsewhere[leader], _EARLIEST)
                 ends = await self._list_offsets(leader, elsewhere[leader], _LATEST)
@@ -120,18 +120,18 @@ class GroupLag:
         with trio.move_on_after(BUDGET_S):
             async with trio.open_nursery() as nursery:
                 for leader in elsewhere.keys() - {-1}:
-                    nursery.start_soon(ask, leader)
+                    nursery.start_soon(query_leader, leader)
         return found
 
     async def _list_offsets(self, leader: int, topics: dict[str, list[int]], which: int) -> dict[TopicPartition, int]:
-        asked = tuple(
+        requested = tuple(
             ListOffsetsTopic(
                 name=name, partitions=tuple(ListOffsetsPartition(partition_index=i, timestamp=which) for i in indexes)
             )
             for name, indexes in topics.items()
         )
         response = await self._peers.request(
-            leader, ApiKey.LIST_OFFSETS, ListOffsetsRequest(replica_id=-1, topics=asked)
+            leader, ApiKey.LIST_OFFSETS, ListOffsetsRequest(replica_id=-1, topics=requested)
         )
         return {
             TopicPartition(topic.name, p.partition_index): p.offset
@@ -160,9 +160,9 @@ class GroupLag:
         if leader == self._metadata.node_id and (log := self._plane.partition(*partition)) is not None:
             read = partial(log.read_records, offset, max_bytes=PEEK_BYTES)
             return await trio.to_thread.run_sync(read, limiter=self._disk_threads[log.log_dir], abandon_on_cancel=True)
-        asked = FetchPartition(partition=partition.partition, fetch_offset=offset, partition_max_bytes=PEEK_BYTES)
+        requested = FetchPartition(partition=partition.partition, fetch_offset=offset, partition_max_bytes=PEEK_BYTES)
         topic_id = self._metadata.image.topic_ids[partition.topic]
-        request = FetchRequest(topics=(FetchTopic(topic=partition.topic, topic_id=topic_id, partitions=(asked,)),))
+        request = FetchRequest(topics=(FetchTopic(topic=partition.topic, topic_id=topic_id, partitions=(requested,)),))
         response = await self._peers.request(leader, ApiKey.FETCH, request)
         for topic in response.responses:
             for data in topic.partitions:

@@ -63,10 +63,10 @@ class CloseConnection:
 class FinalResponse:
     """A response after which the connection is closed."""
 
-    __slots__ = ("answer", "reason")
+    __slots__ = ("encoded", "reason")
 
-    def __init__(self, answer: bytes, reason: str) -> None:
-        self.answer = answer
+    def __init__(self, response: bytes, reason: str) -> None:
+        self.encoded = response
         self.reason = reason
 
 
@@ -120,8 +120,11 @@ class Authenticator(Protocol):
     @property
     def is_late(self) -> bool: ...
 
-    async def answer(
-        self, connection: AuthenticatingConnection, request: Request, answer_versions: Callable[[], Awaitable[Response]]
+    async def respond(
+        self,
+        connection: AuthenticatingConnection,
+        request: Request,
+        serve_api_versions: Callable[[], Awaitable[Response]],
     ) -> Response: ...
 
 
@@ -265,13 +268,13 @@ class Connection:
             if request[1] == PERMISSIONS_QUERY:
                 self._permit(request)
                 return
-            answer = self._dispatch.begin(self, request)
-            if isinstance(answer, PendingReply):
-                self._parked = answer.then(partial(self._send_parked, request))
-            elif isinstance(answer, NeedsTask):
+            response = self._dispatch.begin(self, request)
+            if isinstance(response, PendingReply):
+                self._parked = response.then(partial(self._send_parked, request))
+            elif isinstance(response, NeedsTask):
                 self._start(self._serve, request)
             else:
-                self._send(request, answer)
+                self._send(request, response)
         except InvalidRules as error:
             self._plane.refuse(self.session_id, str(error))
         except Exception as error:
@@ -380,16 +383,16 @@ class Connection:
 
     async def _serve(self, request: Request) -> None:
         try:
-            answer: Response = None
+            response: Response = None
             if request[1] in PARKING:
                 if self._is_closed:
                     return  # the client has disconnected, so do not wait or acquire records for it
                 with trio.CancelScope() as self._work:
-                    answer = await self._dispatch(self, request)
+                    response = await self._dispatch(self, request)
                 self._work = None
             else:
-                answer = await self._dispatch(self, request)
-            self._send(request, answer)
+                response = await self._dispatch(self, request)
+            self._send(request, response)
         except Exception as error:
             self._fail(error)
 
@@ -397,12 +400,12 @@ class Connection:
         log.error("connection_failed", peer=f"{self.peer[0]}:{self.peer[1]}", error=error)
         self._plane.refuse(self.session_id, "internal error")
 
-    def _send(self, request: Request, answer: Response) -> None:
+    def _send(self, request: Request, response: Response) -> None:
         if self._is_closed:
             return
-        if isinstance(answer, FinalResponse):
-            self._plane.reply(self.session_id, request[0], answer.answer)
-        if isinstance(answer, (CloseConnection, FinalResponse)):
-            self._plane.refuse(self.session_id, answer.reason)
+        if isinstance(response, FinalResponse):
+            self._plane.reply(self.session_id, request[0], response.encoded)
+        if isinstance(response, (CloseConnection, FinalResponse)):
+            self._plane.refuse(self.session_id, response.reason)
         else:
-            self._plane.reply(self.session_id, request[0], answer)
+            self._plane.reply(self.session_id, request[0], response)

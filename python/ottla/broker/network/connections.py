@@ -140,7 +140,7 @@ class Network:
             self._close(session_id, None)
 
     def _dispatch_events(self) -> None:
-        moved, opened, requests, unverified, closed, refused = self._plane.take(REQUESTS_PER_ITERATION)
+        moved, opened, requests, unverified, closed, rejected = self._plane.take(REQUESTS_PER_ITERATION)
         if opened:
             self._provisional.update(self._plane.take_provisional())
         with self._request_batch:
@@ -181,11 +181,11 @@ class Network:
                 self._verify(unverified)
             if self._backlog:
                 self._serve_backlog()
-        for refused_peer, reason in refused:
-            if refused_peer is None:
+        for rejected_peer, reason in rejected:
+            if rejected_peer is None:
                 log.error("accept_failed", reason=reason)
             else:
-                log.warning("connection_refused", peer=refused_peer, limit=reason)
+                log.warning("connection_refused", peer=rejected_peer, limit=reason)
 
     def _serve_backlog(self) -> None:
         """Start clients' requests in order of arrival, for one time slice."""

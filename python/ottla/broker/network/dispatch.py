@@ -104,7 +104,9 @@ class Dispatcher:
         if request[1] == ApiKey.SASL_HANDSHAKE:
             connection.authenticate_again()
         if connection.authenticator is not None:
-            return await connection.authenticator.answer(connection, request, partial(self._serve, connection, request))
+            return await connection.authenticator.respond(
+                connection, request, partial(self._serve, connection, request)
+            )
         return await self._serve(connection, request)
 
     async def _serve(self, connection: Connection, request: Request) -> Response:
@@ -209,10 +211,10 @@ class Dispatcher:
 
     def _encode_and_notify(self, context: RequestContext, request: Request, response: Any) -> Response:
         """Encode the response, and pass it to the handler's callback."""
-        answer = self._encode(context, request[3], response)
-        if context.on_response is not None and isinstance(answer, bytes):
-            context.on_response(context.connection, request, answer)
-        return answer
+        reply = self._encode(context, request[3], response)
+        if context.on_response is not None and isinstance(reply, bytes):
+            context.on_response(context.connection, request, reply)
+        return reply
 
     def _finish(self, context: RequestContext, request: Request, started_ns: int, get: Get) -> Response:
         """Encode the result of a completed `PendingReply`."""

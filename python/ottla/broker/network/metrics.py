@@ -74,9 +74,9 @@ def _requests(metrics: Metrics, native: DataPlaneMetrics) -> Iterator[Family]:
     for api, counters in metrics.apis.items():
         labels = {"api": api.name}
         # Responses served from a cache are counted in the lowest latency bucket.
-        answered = native["answered"].get(int(api), 0)
+        responded = native["answered"].get(int(api), 0)
         first, *others = counters.latency_counts
-        counts, sum_us = [first + answered, *others], counters.latency_sum_us
+        counts, sum_us = [first + responded, *others], counters.latency_sum_us
         if api is ApiKey.OFFSET_COMMIT:
             granted = native["offset_commit"]
             counts = [own + more for own, more in zip(counts, granted["latency_counts"], strict=True)]

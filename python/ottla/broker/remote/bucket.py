@@ -55,7 +55,7 @@ class Usage:
     in_flight: dict[object, float] = field(default_factory=dict)
     """When each pending request was made, oldest first."""
 
-    def trouble(self) -> str:
+    def current_error(self) -> str:
         """Return what is wrong with the store, or ""."""
         waited_s = trio.current_time() - next(iter(self.in_flight.values()), math.inf)
         return self.error or (f"A request has had no response for {waited_s:.0f} s." if waited_s > HUNG_S else "")

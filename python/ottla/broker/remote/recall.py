@@ -104,7 +104,7 @@ class Recall:
 
 
 async def report_holdings(
-    context: Context, recalls: Callable[[], Iterable[Recall]], ask: Callable[[HoldingsRequest], Awaitable[Any]]
+    context: Context, recalls: Callable[[], Iterable[Recall]], send: Callable[[HoldingsRequest], Awaitable[Any]]
 ) -> None:
     """Tell the controller what this broker holds of the topics that are leaving the bucket, until there are none.
 
@@ -127,7 +127,7 @@ async def report_holdings(
                     )
         with suppress(KafkaError):
             request = HoldingsRequest(broker_id=context.metadata.node_id, holdings=tuple(holdings.values()))
-            response: HoldingsResponse = await ask(request)
+            response: HoldingsResponse = await send(request)
             for (recall, holding), offset in zip(holdings.items(), response.offsets, strict=True):
                 recall.agreed = None if offset is None else (holding.tiering_changes, offset)
                 recall.replica.start_recall()

@@ -265,7 +265,7 @@ class Replica:
                 await self._adopted.wait()
             return self.manifest
         bucket = self._context.bucket
-        reason = self.error or bucket.usage.trouble() or "the store has not responded"
+        reason = self.error or bucket.usage.current_error() or "the store has not responded"
         raise StoreError(f"{self._url} is still unavailable after {MANIFEST_WAIT_S:g} s: {reason}")
 
     def _history(self) -> History:

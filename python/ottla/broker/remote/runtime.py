@@ -345,7 +345,7 @@ class RemoteRuntime:
     async def drain(self) -> None:
         """Release the diskless partitions, and bring the backup of the metadata and the internal topics up to date."""
         self._is_draining = True
-        with trio.move_on_after(0 if self._context.bucket.usage.trouble() else SHUTDOWN_WAIT_S):
+        with trio.move_on_after(0 if self._context.bucket.usage.current_error() else SHUTDOWN_WAIT_S):
             await self._context.is_open.wait()  # just after startup, the bucket may lack all of the metadata
         if not self._context.is_open.is_set():
             return

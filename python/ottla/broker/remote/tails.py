@@ -194,9 +194,9 @@ class Tails:
                 tail.stored_offset = max(tail.stored_offset, tail.replica.folder.manifest.end_offset)
                 if tail.stored_offset > tail.passed_offset:
                     tail.confirm(tail.stored_offset)
-            behind = [tail for tail in tails if tail.partition.offsets().written_offset > tail.stored_offset]
-            gather = partial(_gather, behind, is_awaited=self._is_awaited, is_due=is_due)
-            entries, content, ends = await in_thread(gather) if behind else ([], b"", [])
+            lagging = [tail for tail in tails if tail.partition.offsets().written_offset > tail.stored_offset]
+            gather = partial(_gather, lagging, is_awaited=self._is_awaited, is_due=is_due)
+            entries, content, ends = await in_thread(gather) if lagging else ([], b"", [])
             if entries:
                 key, number = layout.tail_key(context.generation, context.writer, number), number + 1
                 await self._store(key, content)

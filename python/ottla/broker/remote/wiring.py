@@ -70,7 +70,7 @@ class Remote:
             failed_requests=usage.failures.total(),
             copy_limit=copies.rate() * copies.is_limiting,
             fetch_limit=fetches.rate() * fetches.is_limiting,
-            error=CLUSTER_REPLACED if self._context.janitor.replaced.is_set() else usage.trouble(),
+            error=CLUSTER_REPLACED if self._context.janitor.replaced.is_set() else usage.current_error(),
         )
 
     def families(self) -> list[Family]:

@@ -88,7 +88,7 @@ class Connection:
     async def renew_session(self, credentials: Credentials, host: str, lifetime_ms: int) -> None:
         """Re-authenticate before each SASL session expires (KIP-368). A failure closes the connection."""
 
-        async def ask(api: ApiKey, message: Any) -> Any:
+        async def send_request(api: ApiKey, message: Any) -> Any:
             encode = partial(encode_request_frame, api, SASL_VERSION, message, client_id=PEER_CLIENT_ID)
             frame = await self.exchange(lambda number: encode(correlation_id=number), is_login=True)
             return decode_response_frame(api, SASL_VERSION, frame).message
@@ -100,7 +100,7 @@ class Connection:
                     login = await credentials.begin_login(host)
                     assert login is not None
                     self._held = []
-                    lifetime_ms = await sasl.log_in(self._name, *login, ask)
+                    lifetime_ms = await sasl.log_in(self._name, *login, send_request)
                 held, self._held = self._held, None
                 if not all(map(self._frames.send_nowait, held)):
                     self.close("too many requests waited for the login")
@@ -185,7 +185,7 @@ class Peer:
         self.node_id = node_id
         self.connection: Connection | None = None
         """The established connection, if any."""
-        self.refusal: str | None = None
+        self.rejection: str | None = None
         """Why the last attempt to connect failed."""
         self._address = address
         self._credentials = credentials
@@ -215,13 +215,13 @@ class Peer:
         """Connect, and serve until the connection closes. Return whether it was established."""
         address = self._address()
         if address is None:
-            self.refusal = "its address is not known"
+            self.rejection = "its address is not known"
             return False
         name = f"node {self.node_id} at {address[0]}:{address[1]}"
         try:
             stream, lifetime_ms = await dial(address, self._credentials, self._intended)
         except ConnectionLost as error:
-            self.refusal = f"{name}: {error.message}"
+            self.rejection = f"{name}: {error.message}"
             return False
         for option, value in tcp_timeout_options(TCP_USER_TIMEOUT_MS, keepalive=False):
             stream.socket.setsockopt(socket.IPPROTO_TCP, option, value)
@@ -234,10 +234,10 @@ class Peer:
                         with trio.fail_after(CONNECT_TIMEOUT_S):
                             await self._greet(connection)
                 except (KafkaError, MalformedMessage, trio.TooSlowError) as error:
-                    self.refusal = str(error) or f"{name} did not respond to the handshake"
-                    connection.close(self.refusal)
+                    self.rejection = str(error) or f"{name} did not respond to the handshake"
+                    connection.close(self.rejection)
                     return False
-                self.refusal = None
+                self.rejection = None
                 self.connection = connection
                 self._notify()
                 if self._credentials is not None:
@@ -260,7 +260,7 @@ class Peer:
         failures = self._failures
         while self.connection is None or self.connection.closed.is_set():
             if self._failures > failures:
-                raise ConnectionLost(self.refusal or f"node {self.node_id} cannot be reached")
+                raise ConnectionLost(self.rejection or f"node {self.node_id} cannot be reached")
             self._wanted.set()
             await self._changed.wait()
         return self.connection
@@ -278,7 +278,7 @@ class Peer:
         """Like `Connection.request`, but raise `KafkaError` (REQUEST_TIMED_OUT) after `timeout_s`."""
         return await self._with_timeout(lambda connection: connection.request(api, message, version=version), timeout_s)
 
-    async def _with_timeout(self, ask: Callable[[Connection], Awaitable[Any]], timeout_s: float) -> Any:
+    async def _with_timeout(self, send_request: Callable[[Connection], Awaitable[Any]], timeout_s: float) -> Any:
         with trio.move_on_after(timeout_s):
-            return await ask(await self.connected())
+            return await send_request(await self.connected())
         raise KafkaError(ErrorCode.REQUEST_TIMED_OUT, f"node {self.node_id} did not respond within {timeout_s:g} s")

@@ -90,8 +90,8 @@ class AclApi:
             response: CreateAclsResponse = await self.controller.handle(request)
             return response
         except KafkaError as error:
-            refused = AclCreationResult(error_code=error.code, error_message=error.message)
-            return CreateAclsResponse(results=(refused,) * len(request.creations))
+            rejected = AclCreationResult(error_code=error.code, error_message=error.message)
+            return CreateAclsResponse(results=(rejected,) * len(request.creations))
 
     async def handle_delete_acls(
         self, context: RequestContext, request: DeleteAclsRequest
@@ -107,5 +107,5 @@ class AclApi:
             response: DeleteAclsResponse = await self.controller.handle(request)
             return response
         except KafkaError as error:
-            refused = DeleteAclsFilterResult(error_code=error.code, error_message=error.message)
-            return DeleteAclsResponse(filter_results=(refused,) * len(request.filters))
+            rejected = DeleteAclsFilterResult(error_code=error.code, error_message=error.message)
+            return DeleteAclsResponse(filter_results=(rejected,) * len(request.filters))

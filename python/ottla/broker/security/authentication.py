@@ -78,9 +78,9 @@ _LIFETIME_MAX_MS: Final = 100 * 365 * 24 * 3600 * 1000
 class _FailureWithResponse(AuthenticationFailed):
     """An authentication failure with a response to send before closing the connection."""
 
-    def __init__(self, answer: bytes, reason: str) -> None:
+    def __init__(self, response: bytes, reason: str) -> None:
         super().__init__(reason)
-        self.answer = answer
+        self.encoded = response
 
 
 class SaslServer(Protocol):
@@ -253,7 +253,7 @@ class SaslAuthenticator:
         self.mechanism = mechanism
         self._server: SaslServer | None = None
         self._has_headers = True
-        self._asked_versions = False
+        self._has_requested_versions = False
         self._has_failed = False
         # A client re-authenticates just before its next request, so the re-authentication timeout does not start until
         # then.
@@ -264,12 +264,15 @@ class SaslAuthenticator:
         """Whether the exchange has timed out."""
         return self._began_ms is not None and now_ms() - self._began_ms > EXCHANGE_MAX_S * 1000
 
-    async def answer(
-        self, connection: AuthenticatingConnection, request: Request, answer_versions: Callable[[], Awaitable[Response]]
+    async def respond(
+        self,
+        connection: AuthenticatingConnection,
+        request: Request,
+        serve_api_versions: Callable[[], Awaitable[Response]],
     ) -> Response:
         """Respond to a frame. On success, the connection is authenticated before the response is sent.
 
-        `answer_versions` is the regular ApiVersions handler.
+        `serve_api_versions` is the regular ApiVersions handler.
         """
         _, key, version, correlation_id, _, body = request
         if self._began_ms is None:
@@ -281,9 +284,9 @@ class SaslAuthenticator:
                 return None if self.mechanism == GSSAPI and not token else token
             if self._server is not None:
                 return await self._authenticate(connection, key, version, correlation_id, body)
-            if key == ApiKey.API_VERSIONS and not self._asked_versions and self._previous is None:
-                self._asked_versions = version <= API_VERSIONS[ApiKey.API_VERSIONS][1]
-                return await answer_versions()
+            if key == ApiKey.API_VERSIONS and not self._has_requested_versions and self._previous is None:
+                self._has_requested_versions = version <= API_VERSIONS[ApiKey.API_VERSIONS][1]
+                return await serve_api_versions()
             if key == ApiKey.SASL_HANDSHAKE:
                 return self._handshake(connection, version, correlation_id, body)
             raise AuthenticationFailed(f"a request with API key {key} came before authentication")
@@ -293,7 +296,7 @@ class SaslAuthenticator:
         except (AuthenticationFailed, MalformedMessage) as failure:
             await self._fail(connection, str(failure))
             if isinstance(failure, _FailureWithResponse):
-                return FinalResponse(failure.answer, "authentication failed")
+                return FinalResponse(failure.encoded, "authentication failed")
             return CloseConnection("authentication failed")
 
     async def _fail(self, connection: AuthenticatingConnection, reason: str) -> None:
@@ -362,13 +365,13 @@ class SaslAuthenticator:
         if self.mechanism == OAUTHBEARER:
             await self._authentication.providers[self._security.name].has_tried.wait()
         if self.mechanism == GSSAPI:
-            answer = await trio.to_thread.run_sync(self._server.respond, token, limiter=self._authentication.threads)
+            response = await trio.to_thread.run_sync(self._server.respond, token, limiter=self._authentication.threads)
         else:
-            answer = self._server.respond(token)
+            response = self._server.respond(token)
         if isinstance(self._server, OauthServer) and self._server.failure is not None:
             await self._fail(connection, str(self._server.failure))
         if not self._server.is_complete:
-            return answer, 0
+            return response, 0
         identity = self._authentication.identity(self._server)
         if self._previous is not None and identity.principal != self._previous.principal:
             raise AuthenticationFailed(f"{self._previous.principal} cannot become {identity.principal}")
@@ -382,4 +385,4 @@ class SaslAuthenticator:
         )
         connection.on_authenticated(identity, now_ms() + lifetime_ms if lifetime_ms else None)
         log.debug("authenticated", listener=self._security.name, principal=identity.principal, peer=connection.peer[0])
-        return answer, lifetime_ms
+        return response, lifetime_ms

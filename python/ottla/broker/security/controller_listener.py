@@ -219,29 +219,29 @@ class ControllerListeners:
     ) -> bytes | None:
         caller = session.caller
 
-        async def answer_versions() -> Response:
+        async def serve_api_versions() -> Response:
             work = serve(caller, request)
             return None if work is None else await work
 
         # From version 2 on, the header of SaslAuthenticate ends with a count of tagged fields. None are defined.
         body = request.body[1:] if request.key == ApiKey.SASL_AUTHENTICATE and request.version >= 2 else request.body
-        answer: Response = CloseConnection(f"API key {request.key} is unknown")
+        response: Response = CloseConnection(f"API key {request.key} is unknown")
         try:
             if request.key >= 0:
-                asked = (0, request.key, request.version, request.correlation_id, None, body)
-                answer = await authenticator.answer(session, asked, answer_versions)
+                requested = (0, request.key, request.version, request.correlation_id, None, body)
+                response = await authenticator.respond(session, requested, serve_api_versions)
         except Exception as error:  # a bug triggered by untrusted input closes only this connection
             log.error("connection_failed", peer=caller.peer, error=error)
-        if isinstance(answer, (FinalResponse, CloseConnection)):
-            caller.frames.finish(answer.answer if isinstance(answer, FinalResponse) else None, answer.reason)
+        if isinstance(response, (FinalResponse, CloseConnection)):
+            caller.frames.finish(response.encoded if isinstance(response, FinalResponse) else None, response.reason)
             return None
         session.is_waiting = False
         if session.authenticator is None and self._unauthenticated.pop(caller, None) is not None:
             self._on_client_active(caller)  # treat the caller as a client until a request shows that it is a node
-        return answer
+        return response
 
     def _reject(self, caller: Caller, request: RequestFrame) -> None:
         reason = f"{caller.principal} lacks CLUSTER_ACTION on the cluster: add it to the controllers' super.users"
-        welcome = encode_value(messages.Welcome(node_id=-1, refusal=reason, may_pass=True))
+        welcome = encode_value(messages.Welcome(node_id=-1, rejection=reason, may_pass=True))
         is_hello = request.key == messages.HELLO
         caller.frames.finish(response_frame(request.correlation_id, welcome) if is_hello else None, reason)

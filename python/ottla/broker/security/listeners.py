@@ -56,8 +56,8 @@ class SecuredListener:
         """The data plane's initial admission level for a new connection."""
         if self._security.has_sasl:
             return NOTHING
-        is_asked = self._access.authorizer is not None or self._tls is not None
-        return UNIDENTIFIED if is_asked else EVERYTHING
+        needs_identity = self._access.authorizer is not None or self._tls is not None
+        return UNIDENTIFIED if needs_identity else EVERYTHING
 
     def new_authenticator(self) -> SaslAuthenticator | None:
         """Create the authenticator for a new connection, or return None if the listener does not use SASL."""

@@ -29,7 +29,7 @@ from ottla.broker.network.time_slices import yield_to_loop
 from ottla.broker.observability.event_log import EventLog
 from ottla.broker.security.core.authorization import AuthorizationContext, Verdict
 from ottla.broker.security.core.authorizer import Authorizer
-from ottla.broker.security.core.rejections import refused
+from ottla.broker.security.core.rejections import rejection_response
 from ottla.broker.security.core.rules import rule_of
 
 if TYPE_CHECKING:
@@ -302,7 +302,9 @@ class AccessControl(AclView):
 
     def reject(self, context: RequestContext, request: Any, error: KafkaError) -> Verdict:
         """Return the verdict that rejects a whole request with an error."""
-        return Verdict(None, lambda _: refused(context.api, context.version, request, error.code, error.message))
+        return Verdict(
+            None, lambda _: rejection_response(context.api, context.version, request, error.code, error.message)
+        )
 
     def is_node(self, principal: str, host: str) -> bool:
         """Like `may_act_for_cluster`, but a denial is not logged."""

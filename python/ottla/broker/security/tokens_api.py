@@ -55,8 +55,8 @@ class TokenApi:
 
     async def _decide(self, context: RequestContext, kind: str, request: Any) -> Any:
         """Forward a request to the controller, in the `TokenRequest` field named `kind`. May raise `KafkaError`."""
-        asked = TokenRequest(requester=context.connection.principal, wall_ms=context.now.wall_ms, **{kind: request})
-        return getattr(await self.controller.handle(asked), kind)
+        requested = TokenRequest(requester=context.connection.principal, wall_ms=context.now.wall_ms, **{kind: request})
+        return getattr(await self.controller.handle(requested), kind)
 
     async def handle_create_delegation_token(
         self, context: RequestContext, request: CreateDelegationTokenRequest

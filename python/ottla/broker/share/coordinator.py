@@ -224,27 +224,27 @@ class ShareCoordinator:
         if not request.group_id or (not may_be_empty and any(not topic.partitions for topic in topics)):
             return []
         # If a partition is repeated, its last entry wins, as in Kafka.
-        asked = {SharePartition(request.group_id, t.topic_id, p.partition): p for t in topics for p in t.partitions}
+        requested = {SharePartition(request.group_id, t.topic_id, p.partition): p for t in topics for p in t.partitions}
         results: dict[SharePartition, R] = {}
 
-        async def ask(key: SharePartition, data: Any) -> None:
+        async def write_one(key: SharePartition, data: Any) -> None:
             try:
-                answer = await self.runtime.write(
+                validation = await self.runtime.write(
                     self.partition_for(key.coordinator_key),
                     lambda machine, token, now: decide(machine, key, data, token, now),
                 )
-                results[key] = cast(R, answer)
+                results[key] = cast(R, validation)
             except KafkaError as error:
                 results[key] = result(partition=key.partition, error_code=error.code, error_message=str(error))
 
-        if len(asked) == 1:
-            for key, data in asked.items():
-                await ask(key, data)
+        if len(requested) == 1:
+            for key, data in requested.items():
+                await write_one(key, data)
         else:
             async with trio.open_nursery() as nursery:
-                for key, data in asked.items():
-                    nursery.start_soon(ask, key, data)
-        return _by_topic((key, results[key]) for key in asked)
+                for key, data in requested.items():
+                    nursery.start_soon(write_one, key, data)
+        return _by_topic((key, results[key]) for key in requested)
 
 
 def _by_topic(results: Iterable[tuple[SharePartition, R]]) -> list[tuple[uuid.UUID | None, list[R]]]:

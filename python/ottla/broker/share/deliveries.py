@@ -145,7 +145,7 @@ class Deliveries:
         settings = self._settings.of(key.group_id)
         machine = await self._partitions.peek(key, settings)
         offsets = native.offsets()
-        machine.forget_before(offsets.log_start_offset)
+        machine.evict_before(offsets.log_start_offset)
         end = offsets.last_stable_offset if settings.committed_only else offsets.high_watermark
         in_backoff = sum(run.size for run in machine.runs() if run.state is RecordState.AVAILABLE and run.deadline_ms)
         waiting = machine.count(RecordState.AVAILABLE) - in_backoff + max(0, end - machine.end_offset)

@@ -515,7 +515,7 @@ def _next_range(led: LedSharePartition, settings: ShareGroupSettings) -> tuple[i
         return None
     offsets, machine = led.native.offsets(), led.machine
     if offsets.log_start_offset > machine.start_offset:
-        machine.forget_before(offsets.log_start_offset)
+        machine.evict_before(offsets.log_start_offset)
     offset = machine.next_fetch_offset()
     end = offsets.last_stable_offset if settings.committed_only else offsets.high_watermark
     return None if offset is None or offset >= end else (offset, end)

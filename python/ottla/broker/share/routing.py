@@ -101,7 +101,7 @@ class ShareStateRouter:
             return await getattr(self._here, _METHODS[api])(request)
         results: dict[uuid.UUID, Any] = {}
 
-        async def ask(leader: int, parts: dict[uuid.UUID, list[Any]]) -> None:
+        async def forward(leader: int, parts: dict[uuid.UUID, list[Any]]) -> None:
             kinds = {topic.topic_id: topic for topic in request.topics}
             topics = tuple(replace(kinds[topic_id], partitions=tuple(found)) for topic_id, found in parts.items())
             response = await self._send(api, leader, replace(request, topics=topics))
@@ -112,7 +112,7 @@ class ShareStateRouter:
 
         async with trio.open_nursery() as nursery:
             for leader, parts in by_leader.items():
-                nursery.start_soon(ask, leader, parts)
+                nursery.start_soon(forward, leader, parts)
         return response_class(api)(results=tuple(results.values()))
 
     def _leader_of(self, key: str) -> int:
@@ -131,15 +131,15 @@ class ShareStateRouter:
             return await self._peers.request(leader, api, request)
         except KafkaError as error:
             # The local coordinator owns none of these partitions, so it returns an error response of the right shape.
-            refused = await getattr(self._here, _METHODS[api])(request)
+            rejected = await getattr(self._here, _METHODS[api])(request)
             code, text = error.code, str(error)
             return replace(
-                refused,
+                rejected,
                 results=tuple(
                     replace(
                         topic,
                         partitions=tuple(replace(p, error_code=code, error_message=text) for p in topic.partitions),
                     )
-                    for topic in refused.results
+                    for topic in rejected.results
                 ),
             )

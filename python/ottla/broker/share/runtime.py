@@ -245,7 +245,7 @@ class SharePartitions:
             except Exception as error:
                 log.error("share_partition_failed", group=led.key.group_id, topic=led.topic, error=error)
                 if led.error is None:
-                    self.forget((led.key,), ErrorCode.UNKNOWN_SERVER_ERROR)
+                    self.unload((led.key,), ErrorCode.UNKNOWN_SERVER_ERROR)
 
         self.request_batch.defer(guarded)
 
@@ -307,11 +307,11 @@ class SharePartitions:
         self.partition_count = sum(len(topic.partitions) for topic in published.image.topics.values())
         gone = published.delta.base.topics.keys() - published.image.topics.keys()
         if gone:
-            self.forget((key for key in self._known() if key.topic_id in gone), ErrorCode.UNKNOWN_TOPIC_ID)
+            self.unload((key for key in self._known() if key.topic_id in gone), ErrorCode.UNKNOWN_TOPIC_ID)
             self._histories = {key: history for key, history in self._histories.items() if key.topic_id not in gone}
         before, after = published.delta.base, published.image
         moved = (key for key in self._known() if _leader_epoch(before, key) != _leader_epoch(after, key))
-        self.forget(moved, ErrorCode.NOT_LEADER_OR_FOLLOWER)
+        self.unload(moved, ErrorCode.NOT_LEADER_OR_FOLLOWER)
 
     def arm_lock_timer(self, led: LedSharePartition) -> None:
         """Wake the timer if the partition now has the earliest lock deadline."""
@@ -322,7 +322,7 @@ class SharePartitions:
         if self._timer_deadline_ms is None or deadline_ms < self._timer_deadline_ms:
             self._timer.cancel()
 
-    def forget(self, keys: Iterable[ShareKey], error: ErrorCode) -> None:
+    def unload(self, keys: Iterable[ShareKey], error: ErrorCode) -> None:
         """Evict share partitions. The next fetch reloads them."""
         for key in list(keys):
             if key in self._loading:
@@ -350,7 +350,7 @@ class SharePartitions:
     def evict_topics(self, group_id: str, topic_ids: Collection[uuid.UUID]) -> None:
         """Evict a group's share partitions in these topics, because their state was reinitialized or deleted."""
         keys = [key for key in self._known() if key.group_id == group_id and key.topic_id in topic_ids]
-        self.forget(keys, ErrorCode.FENCED_STATE_EPOCH)
+        self.unload(keys, ErrorCode.FENCED_STATE_EPOCH)
         for key in [key for key in self._histories if key.group_id == group_id and key.topic_id in topic_ids]:
             del self._histories[key]
 
@@ -369,7 +369,7 @@ class SharePartitions:
             if led.error is None and led.machine.count(RecordState.AVAILABLE):
                 # Otherwise a worker that is connected only briefly would never see the end of a backoff.
                 self._kept_history(led.key).rested_epoch = led.leader_epoch
-        self.forget([led.key for led in idle if led.error is None], ErrorCode.NOT_LEADER_OR_FOLLOWER)
+        self.unload([led.key for led in idle if led.error is None], ErrorCode.NOT_LEADER_OR_FOLLOWER)
 
     # Loading
 
@@ -491,9 +491,9 @@ class SharePartitions:
         if (write_here := self._states.local_writer(led.key, led.coordinator_key)) is not None:
             finished(partial(write_here, data), on_written)
         else:
-            self.start_soon(self._write_elsewhere, led.key, data, on_written)
+            self.start_soon(self._write_remotely, led.key, data, on_written)
 
-    async def _write_elsewhere(self, key: ShareKey, data: PartitionData, on_written: Callable[[Get], None]) -> None:
+    async def _write_remotely(self, key: ShareKey, data: PartitionData, on_written: Callable[[Get], None]) -> None:
         topic = WriteStateData(topic_id=key.topic_id, partitions=(data,))
         request = WriteShareGroupStateRequest(group_id=key.group_id, topics=(topic,))
         try:
@@ -516,7 +516,7 @@ class SharePartitions:
         if error is not ErrorCode.NONE:
             log.warning("share_state_not_written", **_names(led), error=error.name)
             if error not in _TRANSIENT and led.error is None:
-                self.forget((led.key,), error)
+                self.unload((led.key,), error)
         self.arm_lock_timer(led)
         self._begin_letters(led)
         self.write(led)
@@ -557,7 +557,7 @@ class SharePartitions:
         except Exception as error:
             # A bug. The dead letters are written after the share partition is reloaded.
             log.error("dead_letters_failed", group=led.key.group_id, topic=led.topic, error=error)
-            self.forget((led.key,), ErrorCode.UNKNOWN_SERVER_ERROR)
+            self.unload((led.key,), ErrorCode.UNKNOWN_SERVER_ERROR)
         finally:
             led.is_writing_dead_letters = False
         if led.error is None and not self.has_readers(led.key.group_id):

@@ -94,8 +94,8 @@ async def _with_epochs(
     for topic in request.topics:
         known = tuple(p for p in topic.partitions if getattr(p, epoch) >= 0)
         if len(known) < len(topic.partitions):
-            refused = [p.partition for p in topic.partitions if getattr(p, epoch) < 0]
-            results.setdefault(topic.topic_id, []).extend(partition_result(partition=p, **why) for p in refused)
+            rejected = [p.partition for p in topic.partitions if getattr(p, epoch) < 0]
+            results.setdefault(topic.topic_id, []).extend(partition_result(partition=p, **why) for p in rejected)
         if known or not topic.partitions:
             accepted.append(replace(topic, partitions=known))
     if not results:
@@ -103,5 +103,7 @@ async def _with_epochs(
     response = await call(replace(request, topics=tuple(accepted)))
     for topic in response.results:
         results.setdefault(topic.topic_id, []).extend(topic.partitions)
-    told = (topic_result(topic_id=topic_id, partitions=tuple(of_topic)) for topic_id, of_topic in results.items())
-    return replace(response, results=tuple(told))
+    topic_results = (
+        topic_result(topic_id=topic_id, partitions=tuple(of_topic)) for topic_id, of_topic in results.items()
+    )
+    return replace(response, results=tuple(topic_results))

@@ -95,37 +95,37 @@ class TransactionApi:
             results.append(await result_of(self._add(context, transaction)))
         return _by_transaction(request, results)
 
-    def _add(self, context: RequestContext, asked: AddPartitionsToTxnTransaction) -> _Results | PendingReply:
+    def _add(self, context: RequestContext, requested: AddPartitionsToTxnTransaction) -> _Results | PendingReply:
         """Add or verify the partitions of one transaction. If any is rejected, none is added.
 
         A response with per-partition errors lists each partition once, because Kafka collects them in a map.
         """
-        partitions = [(topic.name, index) for topic in asked.topics for index in topic.partitions]
-        image, refused = self.metadata.image, {}
-        for topic in asked.topics:
+        partitions = [(topic.name, index) for topic in requested.topics for index in topic.partitions]
+        image, rejected = self.metadata.image, {}
+        for topic in requested.topics:
             found = image.topic(topic.name)
             # Clients must not cause markers in internal topics.
             is_forbidden = context.version < _BATCHED_FROM_VERSION and is_internal(topic.name)
             for index in topic.partitions:
                 if is_forbidden:
-                    refused[topic.name, index] = ErrorCode.TOPIC_AUTHORIZATION_FAILED
+                    rejected[topic.name, index] = ErrorCode.TOPIC_AUTHORIZATION_FAILED
                 elif found is None or index not in found.partitions:
-                    refused[topic.name, index] = ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
-        if refused:
-            return _by_topic((at, refused.get(at, ErrorCode.OPERATION_NOT_ATTEMPTED)) for at in partitions)
-        if not asked.transactional_id:
-            return _as_asked(asked, ErrorCode.INVALID_REQUEST)
-        producer = (asked.transactional_id, asked.producer_id, asked.producer_epoch)
-        if not asked.verify_only:
+                    rejected[topic.name, index] = ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
+        if rejected:
+            return _by_topic((at, rejected.get(at, ErrorCode.OPERATION_NOT_ATTEMPTED)) for at in partitions)
+        if not requested.transactional_id:
+            return _error_for_all(requested, ErrorCode.INVALID_REQUEST)
+        producer = (requested.transactional_id, requested.producer_id, requested.producer_epoch)
+        if not requested.verify_only:
             rules = _NEW_RULES if context.version >= _ADD_BY_NEW_RULES_FROM_VERSION else _OLD_RULES
             return finished(
                 partial(self.transactions.add, *producer, partitions, client_version=rules),
-                lambda get: _as_asked(asked, _error_of(get, context.version)),
+                lambda get: _error_for_all(requested, _error_of(get, context.version)),
             )
         try:
             errors = self.transactions.verify(*producer, partitions)
         except KafkaError as failure:
-            return _as_asked(asked, _known(failure.code, context.version))
+            return _error_for_all(requested, _known(failure.code, context.version))
         return _by_topic((at, _known(errors[at], context.version)) for at in partitions)
 
     def handle_add_offsets_to_txn(
@@ -270,10 +270,10 @@ def _by_transaction(request: AddPartitionsToTxnRequest, results: Iterable[_Resul
     )
 
 
-def _as_asked(asked: AddPartitionsToTxnTransaction, error: ErrorCode) -> _Results:
+def _error_for_all(requested: AddPartitionsToTxnTransaction, error: ErrorCode) -> _Results:
     """Return the same error for every entry of the request, in order and including duplicates."""
     results = []
-    for topic in asked.topics:
+    for topic in requested.topics:
         each = [
             AddPartitionsToTxnPartitionResult(partition_index=i, partition_error_code=error) for i in topic.partitions
         ]

@@ -48,11 +48,11 @@ class MarkerApi:
         self, context: RequestContext, request: WriteTxnMarkersRequest
     ) -> WriteTxnMarkersResponse:
         """Write the markers. As in Kafka, the response has one entry per producer that has partitions."""
-        told: dict[int, dict[str, dict[int, ErrorCode]]] = {}
+        results: dict[int, dict[str, dict[int, ErrorCode]]] = {}
         for marker in request.markers:
             await pause()
             for (topic, index), error in (await self._write(marker)).items():
-                told.setdefault(marker.producer_id, {}).setdefault(topic, {})[index] = error
+                results.setdefault(marker.producer_id, {}).setdefault(topic, {})[index] = error
         return WriteTxnMarkersResponse(
             markers=tuple(
                 WritableTxnMarkerResult(
@@ -68,7 +68,7 @@ class MarkerApi:
                         for topic, errors in topics.items()
                     ),
                 )
-                for producer_id, topics in told.items()
+                for producer_id, topics in results.items()
             )
         )
 

@@ -78,27 +78,33 @@ class TxnOffsetApi:
         image = self.metadata.image
         accepted: list[TxnOffsetCommitRequestTopic] = []
         rejected: list[TxnOffsetCommitResponseTopic] = []
-        for asked in request.topics:
+        for requested in request.topics:
             error = ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
             if context.version >= _TOPIC_IDS_FROM:
-                topic = None if asked.topic_id is None else image.topics.get(asked.topic_id)
+                topic = None if requested.topic_id is None else image.topics.get(requested.topic_id)
                 if topic is None:
                     error = ErrorCode.UNKNOWN_TOPIC_ID
             else:
-                topic = image.topic(asked.name)
+                topic = image.topic(requested.name)
             existing = {} if topic is None else topic.partitions
-            unknown = [p.partition_index for p in asked.partitions if p.partition_index not in existing]
+            unknown = [p.partition_index for p in requested.partitions if p.partition_index not in existing]
             if unknown or topic is None:
                 partitions = [TxnOffsetCommitResponsePartition(partition_index=p, error_code=error) for p in unknown]
                 rejected.append(
-                    TxnOffsetCommitResponseTopic(name=asked.name, topic_id=asked.topic_id, partitions=tuple(partitions))
+                    TxnOffsetCommitResponseTopic(
+                        name=requested.name, topic_id=requested.topic_id, partitions=tuple(partitions)
+                    )
                 )
-            known = tuple(p for p in asked.partitions if p.partition_index in existing) if unknown else asked.partitions
+            known = (
+                tuple(p for p in requested.partitions if p.partition_index in existing)
+                if unknown
+                else requested.partitions
+            )
             if known:
                 assert topic is not None
                 if FORK_POINTS in image.configs:
                     known = tuple(within_shared_past(image, request.group_id, topic, p) for p in known)
-                accepted.append(replace(asked, name=topic.name, topic_id=topic.topic_id, partitions=known))
+                accepted.append(replace(requested, name=topic.name, topic_id=topic.topic_id, partitions=known))
         return replace(request, topics=tuple(accepted)), rejected
 
     def _commit(self, context: RequestContext, request: TxnOffsetCommitRequest) -> object | PendingReply:

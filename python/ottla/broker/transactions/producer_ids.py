@@ -23,14 +23,14 @@ class ProducerIds:
         """
         self._allocate, self._id_min = allocate, id_min
         self._ids = iter(Block(0))
-        self._asking = trio.Lock()
+        self._request_lock = trio.Lock()
 
     async def take(self) -> int:
         """Return an unused id. Raise a retriable `KafkaError` if no block can be allocated."""
         producer_id = self._next()
         if producer_id is not None:
             return producer_id
-        async with self._asking:
+        async with self._request_lock:
             producer_id = self._next()
             while producer_id is None:
                 try:

@@ -162,7 +162,7 @@ class AddPartitionsRouter:
             raise KafkaError(response.error_code)
         return {
             (topic.name, result.partition_index): result.partition_error_code
-            for answered in response.results_by_transaction
-            for topic in answered.topic_results
+            for transaction_result in response.results_by_transaction
+            for topic in transaction_result.topic_results
             for result in topic.results_by_partition
         }

@@ -154,11 +154,11 @@ class TransactionCoordinator:
         transactional_id = request.transactional_id or ""
         partition = self.topic.partition_for(transactional_id)
         spare = await self.spare_producer_id(transactional_id)
-        answered = await self.runtime.write(
+        result = await self.runtime.write(
             partition,
             lambda machine, token, now: machine.init_producer_id(request, token, now, spare_producer_id=spare),
         )
-        return cast("InitProducerIdResponse", answered)
+        return cast("InitProducerIdResponse", result)
 
     def end(self, request: EndTxnRequest, *, client_version: int, spare: int | None) -> object | PendingReply:
         """Commit or abort a transaction. The result is an `EndTxnResponse`. `spare` is from `spare_producer_id`."""
@@ -265,7 +265,7 @@ class TransactionCoordinator:
             a marker with a newer epoch would then end the producer's next transaction.
         """
         left = set(completion.partitions)
-        told: Results = {}
+        reported: Results = {}
         delays_ms = backoff(RETRY_MS_MIN, RETRY_MS_MAX)
         while left:
             if results is None:
@@ -274,10 +274,10 @@ class TransactionCoordinator:
                 results = await self._markers.write(_marker(completion, epoch), sorted(left))
             left = {at for at, error in results.items() if not self._is_settled(at, error, completion)}
             for at, error in results.items():
-                if error is not told.get(at, ErrorCode.NONE) and (at in left or error in _REJECTIONS):
+                if error is not reported.get(at, ErrorCode.NONE) and (at in left or error in _REJECTIONS):
                     about = {"transactional_id": completion.transactional_id, "topic": at[0], "partition": at[1]}
                     log.warning("marker_not_written", reason=error.name, is_open=at in left, **about)
-            told, results = results, None
+            reported, results = results, None
             if left:
                 await trio.sleep(next(delays_ms) / 1000)
         return True

@@ -144,11 +144,11 @@ class TransactionVerifier:
         except Exception as error:
             log.error("verification_failed", transactional_id=transactional_id, error=error)
             results = dict.fromkeys(partitions, ErrorCode.UNKNOWN_SERVER_ERROR)
-        refused = []
+        rejected = []
         for at in partitions:
             if results[at] is not ErrorCode.NONE:
-                refused.append((*at, *produce_error(results[at], version=version)))
-        self._plane.verified(session_id, request_id, refused)
+                rejected.append((*at, *produce_error(results[at], version=version)))
+        self._plane.verified(session_id, request_id, rejected)
 
     def add_or_verify(
         self,
@@ -167,12 +167,12 @@ class TransactionVerifier:
         Raises:
             KafkaError: The coordinator is not available, here or from the pending reply.
         """
-        asked = transactional_id, producer_id, producer_epoch, partitions
+        requested = transactional_id, producer_id, producer_epoch, partitions
         if self._local is not None:
             try:
                 if not adds:
-                    return self._local.verify(*asked)
-                added = self._local.add(*asked, client_version=ADDED_BY_BROKERS)
+                    return self._local.verify(*requested)
+                added = self._local.add(*requested, client_version=ADDED_BY_BROKERS)
 
                 def for_all(get: Get) -> Results:
                     code: ErrorCode = get()
@@ -189,7 +189,7 @@ class TransactionVerifier:
         async def request() -> None:
             get: Get
             try:
-                get = partial(dict, await self._request(*asked, adds=adds))
+                get = partial(dict, await self._request(*requested, adds=adds))
             except Exception as error:
                 get = partial(raise_error, error)
             if not cancelled.is_set():

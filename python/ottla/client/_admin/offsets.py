@@ -60,7 +60,7 @@ class OffsetsClient:
 
     def __init__(self, network: Network) -> None:
         self._network = network
-        self.trouble: KafkaError | None = None
+        self.current_error: KafkaError | None = None
         """The error that currently delays `list_offsets`."""
 
     async def list_offsets(
@@ -81,7 +81,7 @@ class OffsetsClient:
 
         async def once() -> dict[TopicPartition, ListedOffset]:
             found, failed = await self.list_offsets_once(timestamps, read_committed=read_committed)
-            self.trouble = next(iter(failed.values()), None)
+            self.current_error = next(iter(failed.values()), None)
             raise_each(failed)
             return found
 

@@ -231,9 +231,9 @@ class ConsumerBase(Client):
         return self._scopes.enter(partition)
 
     @property
-    def trouble(self) -> KafkaError | None:
+    def current_error(self) -> KafkaError | None:
         """The error that currently prevents reading, such as an unreachable broker or a missing topic, if any."""
-        return self._open_reader.trouble
+        return self._open_reader.current_error
 
     # offsets
 

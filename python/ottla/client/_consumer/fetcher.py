@@ -98,7 +98,7 @@ class Fetcher:
         """No preferred read replica expires before this time."""
         self._preferred: dict[TopicPartition, tuple[int, float]] = {}
         """Each partition's preferred read replica (KIP-392) and its expiry time."""
-        self.trouble: KafkaError | None = None
+        self.current_error: KafkaError | None = None
         """The last fetch error."""
         self._stale_until_s = 0.0
 
@@ -272,20 +272,22 @@ class Fetcher:
 
     def _on_fetched(self, response: FetchResponse, source: _Source) -> bool:
         """Buffer a response. Returns `False` if it has only errors. Raises non-retriable errors."""
-        self.trouble, has_records, subscription = None, False, self._subscription
+        self.current_error, has_records, subscription = None, False, self._subscription
         if response.error_code is not ErrorCode.NONE:
-            self.trouble = KafkaError(response.error_code, f"Fetch: {response.error_code.name}")
-            if not self.trouble.retriable:
-                raise self.trouble
+            self.current_error = KafkaError(response.error_code, f"Fetch: {response.error_code.name}")
+            if not self.current_error.retriable:
+                raise self.current_error
         left_bytes = AHEAD_BYTES_MAX - (subscription.expanded_bytes() if subscription.buffered else 0)
         for topic in response.responses:
             name = topic.topic or source.session.names.get(topic.topic_id, "")
             for data in topic.partitions:
                 at = TopicPartition(name, data.partition_index)
-                if (asked := source.session.known.get(at)) is None:
+                if (position := source.session.known.get(at)) is None:
                     continue
-                state = subscription.partitions[at] if subscription.awaits(at, asked.offset) else None
-                if state is None or (state.deleted_topic_id is not None and asked.topic_id == state.deleted_topic_id):
+                state = subscription.partitions[at] if subscription.awaits(at, position.offset) else None
+                if state is None or (
+                    state.deleted_topic_id is not None and position.topic_id == state.deleted_topic_id
+                ):
                     subscription.on_discarded(at)
                     continue
                 has_records |= bool(data.records)
@@ -293,18 +295,18 @@ class Fetcher:
                     subscription.touch(at)
                     self._on_rejected(at, data.error_code)
                     continue
-                state.topic_id = asked.topic_id
+                state.topic_id = position.topic_id
                 if data.preferred_read_replica < 0:
-                    left_bytes -= self._buffer(source, at, asked, data, max(left_bytes, 0))
+                    left_bytes -= self._buffer(source, at, position, data, max(left_bytes, 0))
                     continue
                 subscription.touch(at)
                 until_s = time.monotonic() + PREFERRED_REPLICA_MS / 1000
                 self._preferred[at] = data.preferred_read_replica, until_s
                 self._first_expiry_s = min(self._first_expiry_s, until_s)
-        return has_records or self.trouble is None
+        return has_records or self.current_error is None
 
     def _buffer(
-        self, source: _Source, at: TopicPartition, asked: FetchPosition, data: PartitionData, ahead_bytes: int
+        self, source: _Source, at: TopicPartition, position: FetchPosition, data: PartitionData, ahead_bytes: int
     ) -> int:
         """Buffer one partition's records, and return how many bytes were decompressed."""
         end_offset, aborted, raw = data.high_watermark, [], data.records or b""
@@ -314,18 +316,18 @@ class Fetcher:
                 aborted = sorted(
                     ((t.producer_id, t.first_offset) for t in data.aborted_transactions), key=itemgetter(1)
                 )
-        records = FetchedRecords(*at, raw, asked.offset, aborted, ahead_bytes=ahead_bytes)
+        records = FetchedRecords(*at, raw, position.offset, aborted, ahead_bytes=ahead_bytes)
         is_early = self._subscription.on_fetched(
             at,
             records,
-            fetch_offset=asked.offset,
+            fetch_offset=position.offset,
             high_watermark=data.high_watermark,
             end_offset=end_offset,
-            may_fetch_early=len(raw) <= EARLY_BYTES_MAX and source.wanted.get(at) == asked,
+            may_fetch_early=len(raw) <= EARLY_BYTES_MAX and source.wanted.get(at) == position,
         )
         if is_early:
             del source.wanted[at]
-            source.wanted[at] = FetchPosition(records.next_offset, asked.leader_epoch, asked.topic_id)
+            source.wanted[at] = FetchPosition(records.next_offset, position.leader_epoch, position.topic_id)
             source.changed[at] = None
         return records.expanded_bytes
 
@@ -334,7 +336,7 @@ class Fetcher:
         was_preferred = self._preferred.pop(partition, None) is not None
         if was_preferred and code is ErrorCode.OFFSET_OUT_OF_RANGE:
             return  # the replica may be lagging: retry at the leader
-        self.trouble = KafkaError(code, f"{partition}: {code.name}")
+        self.current_error = KafkaError(code, f"{partition}: {code.name}")
         if self._subscription.on_fetch_error(partition, code, self._options.reset):
             self._on_stale_metadata()
         elif code is ErrorCode.OFFSET_OUT_OF_RANGE:

@@ -220,10 +220,10 @@ class Reader:
             raise FencedError(ErrorCode.UNKNOWN_MEMBER_ID, f"{text}: poll more often, or raise max_poll_interval_ms")
 
     @property
-    def trouble(self) -> KafkaError | None:
+    def current_error(self) -> KafkaError | None:
         missing = next((topic for topic, count in self._counts.items() if count is None), None)
-        if self._network.trouble is not None or missing is None:
-            return self._network.trouble or self.offsets.trouble or self._fetcher.trouble
+        if self._network.current_error is not None or missing is None:
+            return self._network.current_error or self.offsets.current_error or self._fetcher.current_error
         return self._network.view.error_of(missing)
 
     # Background work
@@ -366,7 +366,7 @@ class Reader:
 
     async def shutdown(self, *, has_failed: bool) -> None:
         """Commit, unless the application has failed, and leave the group."""
-        is_degraded = has_failed or self._network.trouble is not None
+        is_degraded = has_failed or self._network.current_error is not None
         limit_s = (CLOSE_TIMEOUT_AFTER_ERROR_MS if is_degraded else CLOSE_TIMEOUT_MS) / 1000
         self._is_active = False
         with anyio.move_on_after(limit_s):
@@ -400,9 +400,9 @@ class Reader:
         listed, failed = await self.offsets.list_offsets_once(timestamps, read_committed=fetch.read_committed)
         for at in listed.keys() & subscription.to_reset().keys():
             subscription.seek(at, listed[at].offset)
-        self.offsets.trouble = min(failed.values(), key=lambda error: error.retriable, default=None)
-        if self.offsets.trouble is not None:
-            raise self.offsets.trouble
+        self.offsets.current_error = min(failed.values(), key=lambda error: error.retriable, default=None)
+        if self.offsets.current_error is not None:
+            raise self.offsets.current_error
 
     @on_client_thread
     async def commit(self, offsets: Offsets) -> None:

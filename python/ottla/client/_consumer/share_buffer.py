@@ -32,7 +32,7 @@ class ShareBuffer:
         while queue and len(taken) < limit and (expanded_bytes < BUFFERED_BYTES_MAX or not taken):
             one, fetched = queue.popleft()
             if one.is_ended or one.lock_ends_s <= now_s:
-                one.session.forget(one)
+                one.session.discard(one)
                 continue
             if fetched is not None and one.record is None:
                 expanded_bytes -= fetched.expanded_bytes

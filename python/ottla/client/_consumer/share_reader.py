@@ -73,7 +73,7 @@ class _Leader(Turn):
     session: ShareSession
     connection: Connection | None = None
     """The connection for fetches, as `_may_fetch` has last found it."""
-    asked: int = 0
+    requested: int = 0
     """The number of records that the fetch in flight may acquire."""
     overdue_s: float = 0.0
     may_overlap: bool = False
@@ -167,7 +167,7 @@ class ShareReader:
                         self._send_now()
                     else:
                         self._send_now()
-                        until_s = max((one.overdue_s for one in self._leaders.values() if one.asked), default=0.0)
+                        until_s = max((one.overdue_s for one in self._leaders.values() if one.requested), default=0.0)
                         until_s = min(until_s, deadline_s + SHORT_POLL_S)
                         if now_s >= until_s or is_short or (self._calls and not is_stopped):
                             return []
@@ -329,8 +329,8 @@ class ShareReader:
             return
         calls, records = len(self._calls) or 1, self._wanted or call.limit
         for leader in self._leaders.values():
-            if leader.asked and now_s < leader.overdue_s:
-                calls, records = calls - 1, records - leader.asked
+            if leader.requested and now_s < leader.overdue_s:
+                calls, records = calls - 1, records - leader.requested
         if calls <= 0 or records <= 0:
             return
         self._routes.update(self._network.view, self._membership.assignment, self._membership.topics)
@@ -379,7 +379,7 @@ class ShareReader:
             max_records=count,
             is_limit_strict=not options.batch_records,
         )
-        leader.asked, leader.has_fetch_arrived = count if wanted else 0, False
+        leader.requested, leader.has_fetch_arrived = count if wanted else 0, False
         leader.fetched_s, leader.overdue_s = now_s, now_s + wait_ms / 1000 + OVERDUE_S
         self._submit(leader, connection, ApiKey.SHARE_FETCH, request, partial(self._on_fetched, leader), wait_ms)
 
@@ -451,7 +451,7 @@ class ShareReader:
     # Responses
 
     def _on_fetched(self, leader: _Leader, response: Any, now_s: float) -> None:
-        session, leader.asked, leader.has_records = leader.session, 0, False
+        session, leader.requested, leader.has_records = leader.session, 0, False
         if (error := _error_of(response)) is not None:
             session.on_fetch_failed()
             if _ends_locks(error) or isinstance(error, ConnectionLost):

@@ -132,7 +132,7 @@ class Network:
         self._lost_nodes: set[int] = set()
         """Brokers that failed a request: they may have lost their partitions, or have a new address."""
         self._is_refreshing_after_disconnect = False
-        self.trouble: ConnectionLost | None = None
+        self.current_error: ConnectionLost | None = None
         """Why the last request received no response, or `None` if it received one."""
         self._calls: dict[ApiKey, list[float]] = {}
         """By API: requests, failures, total seconds and maximum seconds."""
@@ -270,9 +270,9 @@ class Network:
     def _on_lost(self, node_id: int, error: ConnectionLost) -> None:
         if self.note and self.note not in str(error) and (self._security or "cannot be reached" not in str(error)):
             error.args = (f"{error} ({self.note})",)
-        if self.trouble is None and not self._is_closed:
+        if self.current_error is None and not self._is_closed:
             log.info("%s: %s", self.client_id, error)
-        self.trouble = error
+        self.current_error = error
         if node_id != BOOTSTRAP_NODE:
             self._lost_nodes.add(node_id)
             for key, coordinator_id in self._coordinators.copy().items():
@@ -313,7 +313,7 @@ class Network:
             calls[1] += 1
             self._on_lost(node_id, response)
         else:
-            self.trouble = None
+            self.current_error = None
         before = _explain_denial.set(partial(self._denial, api, request, response))
         try:
             then(response)
@@ -406,7 +406,7 @@ class Network:
                     last = error
                 await anyio.sleep(next(delays_ms) / 1000)
         silent = silent or ", ".join(f"{host}:{port}" for host, port in self._servers) + ": "
-        raise last or self.trouble or ConnectionLost(f"{silent}no response within {limit_ms} ms")
+        raise last or self.current_error or ConnectionLost(f"{silent}no response within {limit_ms} ms")
 
     @on_client_thread
     async def _refresh_after_disconnect(self) -> None:

@@ -211,14 +211,14 @@ class Sender:
         """
         outage_s, has_announced = 0, False
         while not await self.flush(timeout_s=1.0):
-            outage_s = 0 if (trouble := self._network.trouble) is None else outage_s + 1
+            outage_s = 0 if (failure := self._network.current_error) is None else outage_s + 1
             if outage_s == 1 and not has_announced:
                 has_announced = True
                 limit_s = min(self._delivery_timeout_ms / 1000, ABANDON_AFTER_S if is_failing else math.inf)
                 text = "%s is closing, and waits up to %g s to send its last records: %s"
-                log.warning(text, self._network.client_id, limit_s, trouble)
+                log.warning(text, self._network.client_id, limit_s, failure)
             if is_failing and outage_s >= ABANDON_AFTER_S:
-                raise ConnectionLost(f"the producer was closed, and its last records were not written: {trouble}")
+                raise ConnectionLost(f"the producer was closed, and its last records were not written: {failure}")
 
     async def wait_for_memory(self, limit_bytes: int, max_block_ms: int | None) -> None:
         """Wait until the buffer is below its limit. Raises `KafkaError` after `max_block_ms`. Thread-safe."""
@@ -258,7 +258,7 @@ class Sender:
     @property
     def last_error(self) -> Exception | None:
         """The probable reason why records are still unsettled."""
-        return self._network.trouble or self._last_error
+        return self._network.current_error or self._last_error
 
     def abandon_waiting(self, error: KafkaError) -> None:
         """Fail the batches that are not in flight."""

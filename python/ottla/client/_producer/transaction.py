@@ -240,7 +240,7 @@ class ProducerTransactions:
             await ended.wait(self._network.request_timeout_ms / 1000)
             if not ended.is_set:
                 text = f"the coordinator has not confirmed the end of the transaction of {self._transactional_id!r}"
-                raise KafkaError(ErrorCode.REQUEST_TIMED_OUT, f"{text}: {self._network.trouble or 'it is busy'}")
+                raise KafkaError(ErrorCode.REQUEST_TIMED_OUT, f"{text}: {self._network.current_error or 'it is busy'}")
 
     async def _end(self, committed: bool, ended: Event) -> None:
         sender = self._sender

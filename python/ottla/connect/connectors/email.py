@@ -49,7 +49,7 @@ _CONTENT_ERROR = re.compile(rb"5\.(3\.4|2\.3|6\.\d+)\b")
 
 @dataclass(frozen=True, kw_only=True)
 class EmailConfig:
-    refused = (other_security_keys("use security, ssl.ca, user and password"),)
+    rejected_keys = (other_security_keys("use security, ssl.ca, user and password"),)
     host: Annotated[str, Setting("The host name of the SMTP server.")]
     port: Annotated[int, Setting("The port of the SMTP server.", minimum=1, maximum=65_535)] = 25
     security: Annotated[str, Setting("How the connection is encrypted.", choices=("none", "starttls", "tls"))] = "none"

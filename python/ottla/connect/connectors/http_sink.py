@@ -63,7 +63,7 @@ def _retry_after_s(text: str) -> float:
 
 @dataclass(frozen=True, kw_only=True)
 class HttpConfig:
-    refused = (other_security_keys("use ssl.ca, and token, headers, or user and password"),)
+    rejected_keys = (other_security_keys("use ssl.ca, and token, headers, or user and password"),)
     url: Annotated[str, Setting("The URL to send records to.", check=check_url)]
     batch_size: Annotated[int, Setting("Maximum number of records per request.", minimum=1)] = 500
     headers: Annotated[tuple[str, ...], Setting("Additional headers as `Name: value`, separated by commas.")] = ()

@@ -34,7 +34,7 @@ def _check_url(text: str) -> str | None:
 
 @dataclass(frozen=True, kw_only=True)
 class PortConfig:
-    refused = (
+    rejected_keys = (
         (
             rf"(?!ssl\.(key|trust)store\.type$)(?:{SECURITY_KEYS})",  # a store's format is detected
             f"use token, {PASSWORD_FILE}, oauthbearer.expected.issuer, ssl.keystore.location or ssl.client.auth",

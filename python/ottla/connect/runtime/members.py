@@ -47,8 +47,8 @@ class WorkerMembership(Membership):
         self, response: JoinGroupResponse, counts: Callable[[set[str]], Mapping[str, int]]
     ) -> tuple[SyncGroupRequestAssignment, ...]:
         workers = [json.loads(bytes(member.metadata)) for member in response.members]
-        told = Members(self.worker_id, {worker["worker_id"]: worker["url"] for worker in workers}).encode()
-        return tuple(SyncGroupRequestAssignment(member_id=m.member_id, assignment=told) for m in response.members)
+        assignment = Members(self.worker_id, {worker["worker_id"]: worker["url"] for worker in workers}).encode()
+        return tuple(SyncGroupRequestAssignment(member_id=m.member_id, assignment=assignment) for m in response.members)
 
     def sync_request(self) -> SyncGroupRequest:
         return SyncGroupRequest(

@@ -263,8 +263,8 @@ class SinkRunner:
             self._safe |= {p: OffsetAndMetadata(firsts.get(p, self._offsets[p].offset)) for p in new}
 
     async def _poll(self) -> list[Any]:
-        trouble = self._consumer.trouble  # a missing topic has no backlog
-        self._context.stall.note("fetching", None if isinstance(trouble, NotFoundError) else trouble)
+        failure = self._consumer.current_error  # a missing topic has no backlog
+        self._context.stall.note("fetching", None if isinstance(failure, NotFoundError) else failure)
         if not self._subscribed:
             await self._pause(POLL_MS / 1000)
             return []

@@ -130,12 +130,12 @@ class StandaloneStorage(Storage):
     @staticmethod
     def _save(file: Path, records: Sequence[StorageRecord]) -> None:
         """Replace the file atomically, so that a full disk loses no offsets."""
-        beside = file.with_name(file.name + ".new")
-        with beside.open("wb") as out:
+        temporary = file.with_name(file.name + ".new")
+        with temporary.open("wb") as out:
             out.write(write_offsets(records))
             out.flush()
             os.fsync(out.fileno())
-        beside.replace(file)
+        temporary.replace(file)
 
 
 class KafkaStorage(Storage):
@@ -172,8 +172,8 @@ class KafkaStorage(Storage):
             await self._read_some()
 
     async def _ends(self, *, read_committed: bool = True) -> Mapping[TopicPartition, int]:
-        asked = dict.fromkeys(self._partitions, LATEST)
-        found = await self._admin.offsets.list_offsets(asked, read_committed=read_committed)
+        requested = dict.fromkeys(self._partitions, LATEST)
+        found = await self._admin.offsets.list_offsets(requested, read_committed=read_committed)
         return {partition: end.offset for partition, end in found.items()}
 
     def _is_behind(self, ends: Mapping[TopicPartition, int]) -> bool:
@@ -233,10 +233,10 @@ class KafkaStorage(Storage):
         if own is not None:
             with _using(own, math.inf if past_transactions else READ_TIMEOUT_S):
                 async with open_admin(own.settings) as admin:
-                    asked = dict.fromkeys(await self._make(admin, replace(self._topics[2], name=own.name)), LATEST)
-                    ends = await admin.offsets.list_offsets(asked, read_committed=not past_transactions)
+                    requested = dict.fromkeys(await self._make(admin, replace(self._topics[2], name=own.name)), LATEST)
+                    ends = await admin.offsets.list_offsets(requested, read_committed=not past_transactions)
                 async with _reader(connection_settings(own.settings)) as reader:
-                    await reader.assign(asked)
+                    await reader.assign(requested)
                     while any((reader.position(partition) or 0) < end.offset for partition, end in ends.items()):
                         for record in await reader.poll(100):
                             found.replay(record.key or b"", record.value)

@@ -211,12 +211,12 @@ async def main(end: socket.socket) -> None:
             os._exit(1)
 
         async def send_progress(context: source.Context | sink.Context) -> None:
-            told, stalled = None, None
+            reported, stalled = None, None
             while True:
                 await trio.sleep(PROGRESS_INTERVAL_S)
-                if context.progress != told:
-                    told = context.progress
-                    await channel.send({"progress": told})
+                if context.progress != reported:
+                    reported = context.progress
+                    await channel.send({"progress": reported})
                 if isinstance(context, sink.Context) and (reason := context.stall.reason()) != stalled:
                     stalled = reason
                     await channel.send({"stalled": reason})

@@ -81,7 +81,7 @@ class TaskRun:
 
     async def restart(self) -> None:
         """Stop the process, if there is one, and restart it without backoff."""
-        self._restarts.forget()
+        self._restarts.reset()
         self.is_failed = False
         self._wake.set()
         await self._request_stop()

@@ -40,6 +40,6 @@ class Restarts:
         delays_ms = backoff(min(self.delay_ms, self.delay_ms_max), self.delay_ms_max)
         return int(next(islice(delays_ms, self._count - 1, None)))
 
-    def forget(self) -> None:
+    def reset(self) -> None:
         """Reset the count after a manual restart."""
         self._count = 0

@@ -103,8 +103,8 @@ async def failures(site: Site, request: Request) -> Response:
     with anyio.move_on_after(FAILURES_TIMEOUT_S):
         try:
             found, error = await site.rest(site.options.connect, "/connectors?expand=status"), ""
-        except PageError as refused:
-            error = str(refused)
+        except PageError as rejection:
+            error = str(rejection)
     known = (Connector(name, found[name].get("status", {}), {}) for name in sorted(found))
     return site.page(request, "connector_failures.html", failed=[c for c in known if c.state == "FAILED"], error=error)
 

@@ -60,7 +60,7 @@ def _topics(site: Site, request: Request) -> dict[str, Any]:
 async def columns(site: Site, request: Request) -> Response:
     """Read the columns that the list of topics still lacks. They may need a sample, so that takes a process too."""
     missing = [name for name, found in _topics(site, request)["topics"].items() if found is None]
-    is_possible = _is_installed() and site.snapshot.trouble is None and not site.options.describing.locked()
+    is_possible = _is_installed() and site.snapshot.current_error is None and not site.options.describing.locked()
     if missing and is_possible and request.headers.get("hx-trigger") == "columns":
         async with site.options.describing:
             outcome = await _in_process(replace(await _job(site, "", skips_invalid=True), topics=missing))

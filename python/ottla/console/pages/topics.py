@@ -42,8 +42,8 @@ async def topics(site: Site, request: Request) -> Response:
         written=lambda topic: topic.written_ms or 0,
         lag=lambda topic: sum(topic.readers.values()),
     )
-    troubled = {finding.topic for finding in site.snapshot.findings} | site.snapshot.degraded.keys()
-    return site.page(request, "topics.html", rows=rows, troubled=troubled)
+    unhealthy = {finding.topic for finding in site.snapshot.findings} | site.snapshot.degraded.keys()
+    return site.page(request, "topics.html", rows=rows, unhealthy=unhealthy)
 
 
 async def topic(site: Site, request: Request) -> Response:

@@ -94,9 +94,9 @@ class PartitionCopy:
     doubts_tombstones: bool = False
     error: str | None = None
     """Why the copy has stopped."""
-    trouble: str | None = None
-    """The retriable error that delays the copy, since `trouble_s`."""
-    trouble_s: float = 0.0
+    retriable_error: str | None = None
+    """The retriable error that delays the copy, since `delayed_since_s`."""
+    delayed_since_s: float = 0.0
     retry_s: float = 0.0
     stalls: int = 0
     records: int = 0
@@ -153,9 +153,12 @@ class PartitionCopy:
         else:
             self._delay(f"the {cluster}: {text}", now_s)
 
-    def _delay(self, trouble: str, now_s: float) -> None:
-        self.trouble, self.trouble_s = trouble, self.trouble_s if self.trouble else now_s
-        self.retry_s = now_s + min(1.0, 0.05 + (now_s - self.trouble_s) / 2)
+    def _delay(self, retriable_error: str, now_s: float) -> None:
+        self.retriable_error, self.delayed_since_s = (
+            retriable_error,
+            self.delayed_since_s if self.retriable_error else now_s,
+        )
+        self.retry_s = now_s + min(1.0, 0.05 + (now_s - self.delayed_since_s) / 2)
 
     def resume(self, start: int, end: int, stored: DescribedMirrorPartition, age_s: float, now_s: float) -> None:
         """Continue at the target's log end. `stored` was read after it, and its progress is `age_s` old."""
@@ -208,10 +211,10 @@ class PartitionCopy:
         self.source_start = source_start
         return lost if self.has_begun else range(0)
 
-    def on_fetched(self, data: PartitionData, *, had_room: bool, now_s: float) -> Append | None:
+    def on_fetched(self, data: PartitionData, *, had_capacity: bool, now_s: float) -> Append | None:
         """Turn a response into an append, or None if the target needs none.
 
-        `had_room` is false if other partitions may have used up the response's size limit.
+        `had_capacity` is false if other partitions may have used up the response's size limit.
         """
         position = self.position
         self.source_stable, self.source_end = data.last_stable_offset, data.high_watermark
@@ -219,7 +222,7 @@ class PartitionCopy:
         end = made.next_offset
         self.fetched_bytes += len(made.batches)
         self.fetched_offsets += end - position
-        self.stalls = self.stalls + had_room if end == position < self.source_stable else 0
+        self.stalls = self.stalls + had_capacity if end == position < self.source_stable else 0
         if end == position and (made.error or (self.stalls >= STALLED_FETCHES and data.records)):
             self.stop(f"the source has a corrupt batch at offset {position}: {made.error or 'it is incomplete'}")
         elif self.stalls >= STALLED_FETCHES and self.topic.may_end_in_gap:
@@ -241,7 +244,7 @@ class PartitionCopy:
             self.complete_s = self.requested_s
         start = min(end, max(self.source_start, data.log_start_offset if self.follows_start else 0))
         if end == self.end and start <= self.start:
-            self.is_fetched, self.trouble = True, None
+            self.is_fetched, self.retriable_error = True, None
             self.has_begun |= position == end
             return None
         request = MirrorAppend(
@@ -264,12 +267,12 @@ class PartitionCopy:
     def on_mismatch(self, high_watermark: int) -> None:
         """Handle an append that has found another log end. The copy must resume before its next one."""
         if self.goal is not None and high_watermark >= max(self.goal, self.end + 1):
-            self.end, self.is_overtaken, self.has_begun, self.trouble = high_watermark, True, True, None
+            self.end, self.is_overtaken, self.has_begun, self.retriable_error = high_watermark, True, True, None
 
     def on_appended(self, append: Append) -> None:
         request = append.request
         self.start, self.end = max(self.start, request.log_start_offset), request.end_offset
         self.is_resumed = self.is_fetched = self.has_begun = True
-        self.trouble = None
+        self.retriable_error = None
         self.records += append.records
         self.size_bytes += len(request.records)

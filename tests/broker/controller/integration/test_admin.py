@@ -36,20 +36,20 @@ def create(wire: Wire, *names: str, partitions: int = 1, timeout_ms: int = 10_00
     topics = tuple(
         CreatableTopic(name=name, num_partitions=partitions, replication_factor=1, configs=settings) for name in names
     )
-    response = wire.ask(ApiKey.CREATE_TOPICS, 7, CreateTopicsRequest(topics=topics, timeout_ms=timeout_ms))
+    response = wire.request(ApiKey.CREATE_TOPICS, 7, CreateTopicsRequest(topics=topics, timeout_ms=timeout_ms))
     return [topic.error_code for topic in response.topics]
 
 
 def delete(wire: Wire, name: str, *, version: int = 5) -> ErrorCode:
     request = DeleteTopicsRequest(topic_names=(name,), topics=(DeleteTopicState(name=name),), timeout_ms=10_000)
-    code: ErrorCode = wire.ask(ApiKey.DELETE_TOPICS, version, request).responses[0].error_code
+    code: ErrorCode = wire.request(ApiKey.DELETE_TOPICS, version, request).responses[0].error_code
     return code
 
 
 def change(wire: Wire, kind: int, name: str, key: str, value: str | None, operation: int = SET) -> ErrorCode:
     config = AlterableConfig(name=key, config_operation=operation, value=value)
     resource = AlterConfigsResource(resource_type=kind, resource_name=name, configs=(config,))
-    response = wire.ask(ApiKey.INCREMENTAL_ALTER_CONFIGS, 1, IncrementalAlterConfigsRequest(resources=(resource,)))
+    response = wire.request(ApiKey.INCREMENTAL_ALTER_CONFIGS, 1, IncrementalAlterConfigsRequest(resources=(resource,)))
     code: ErrorCode = response.responses[0].error_code
     return code
 
@@ -57,20 +57,20 @@ def change(wire: Wire, kind: int, name: str, key: str, value: str | None, operat
 def described(wire: Wire, kind: int, name: str) -> dict[str, str | None]:
     resource = DescribeConfigsResource(resource_type=kind, resource_name=name, configuration_keys=None)
     request = DescribeConfigsRequest(resources=(resource,), include_documentation=True)
-    (result,) = wire.ask(ApiKey.DESCRIBE_CONFIGS, 4, request).results
+    (result,) = wire.request(ApiKey.DESCRIBE_CONFIGS, 4, request).results
     assert result.error_code is ErrorCode.NONE, result
     return {config.name: config.value for config in result.configs}
 
 
 def topic_id(wire: Wire, name: str) -> uuid.UUID | None:
     request = MetadataRequest(topics=(MetadataRequestTopic(name=name),), allow_auto_topic_creation=False)
-    found: uuid.UUID | None = wire.ask(ApiKey.METADATA, 12, request).topics[0].topic_id
+    found: uuid.UUID | None = wire.request(ApiKey.METADATA, 12, request).topics[0].topic_id
     return found
 
 
 def leader_epochs(wire: Wire, name: str) -> set[int]:
     request = MetadataRequest(topics=(MetadataRequestTopic(name=name),), allow_auto_topic_creation=False)
-    return {partition.leader_epoch for partition in wire.ask(ApiKey.METADATA, 12, request).topics[0].partitions}
+    return {partition.leader_epoch for partition in wire.request(ApiKey.METADATA, 12, request).topics[0].partitions}
 
 
 def test_a_created_topic_accepts_records_immediately(wire: Wire) -> None:
@@ -94,7 +94,7 @@ def test_a_deleted_topic_disappears_immediately_and_frees_its_name(wire: Wire) -
 def test_a_topic_can_be_deleted_by_its_id(wire: Wire) -> None:
     create(wire, "by-id")
     request = DeleteTopicsRequest(topics=(DeleteTopicState(topic_id=topic_id(wire, "by-id")),), timeout_ms=10_000)
-    (result,) = wire.ask(ApiKey.DELETE_TOPICS, 6, request).responses
+    (result,) = wire.request(ApiKey.DELETE_TOPICS, 6, request).responses
     assert (result.name, result.error_code) == ("by-id", ErrorCode.NONE)
     assert topic_id(wire, "by-id") is None
 
@@ -104,7 +104,7 @@ def test_added_partitions_accept_records_immediately(wire: Wire) -> None:
     request = CreatePartitionsRequest(
         topics=(CreatePartitionsTopic(name="grown", count=4, assignments=None),), timeout_ms=10_000
     )
-    (result,) = wire.ask(ApiKey.CREATE_PARTITIONS, 3, request).results
+    (result,) = wire.request(ApiKey.CREATE_PARTITIONS, 3, request).results
     assert result.error_code is ErrorCode.NONE
     assert wire.produce("grown", b"x", partition=3).error_code is ErrorCode.NONE
 
@@ -113,7 +113,7 @@ def test_an_expired_admin_request_returns_request_timed_out(wire: Wire) -> None:
     assert create(wire, "hurried", timeout_ms=0) == [ErrorCode.REQUEST_TIMED_OUT]
     assert create(wire, "hurried") in ([ErrorCode.NONE], [ErrorCode.TOPIC_ALREADY_EXISTS])
     request = DeleteTopicsRequest(topics=(DeleteTopicState(name="hurried"),), timeout_ms=0)
-    (result,) = wire.ask(ApiKey.DELETE_TOPICS, 6, request).responses
+    (result,) = wire.request(ApiKey.DELETE_TOPICS, 6, request).responses
     assert (result.name, result.error_code) == ("hurried", ErrorCode.REQUEST_TIMED_OUT)
 
 
@@ -145,7 +145,7 @@ def test_replication_rates_are_described_where_they_are_set(wire: Wire) -> None:
 def test_a_standalone_broker_caps_min_insync_replicas_at_the_replica_count(
     wire: Wire, key_type: int, key: str, topic: str
 ) -> None:
-    found = wire.ask(ApiKey.FIND_COORDINATOR, 6, FindCoordinatorRequest(key_type=key_type, coordinator_keys=(key,)))
+    found = wire.request(ApiKey.FIND_COORDINATOR, 6, FindCoordinatorRequest(key_type=key_type, coordinator_keys=(key,)))
     assert found.coordinators[0].error_code is ErrorCode.NONE
     assert described(wire, TOPIC, topic)["min.insync.replicas"] == "1"
 
@@ -168,7 +168,7 @@ def test_legacy_alter_configs_replaces_all_values(wire: Wire) -> None:
     create(wire, "replaced", retention_ms="5")
     config = alter_configs.AlterableConfig(name="segment.ms", value="7")
     resource = alter_configs.AlterConfigsResource(resource_type=TOPIC, resource_name="replaced", configs=(config,))
-    response = wire.ask(ApiKey.ALTER_CONFIGS, 2, alter_configs.AlterConfigsRequest(resources=(resource,)))
+    response = wire.request(ApiKey.ALTER_CONFIGS, 2, alter_configs.AlterConfigsRequest(resources=(resource,)))
     assert response.responses[0].error_code is ErrorCode.NONE
     values = described(wire, TOPIC, "replaced")
     assert (values["segment.ms"], values["retention.ms"]) == ("7", "604800000")
@@ -212,7 +212,7 @@ def test_log_levels_are_changed_while_the_broker_runs(wire: Wire, chatty: str) -
 
 def test_resources_are_listed(wire: Wire) -> None:
     create(wire, "listed")
-    response = wire.ask(ApiKey.LIST_CONFIG_RESOURCES, 1, ListConfigResourcesRequest(resource_types=(TOPIC,)))
+    response = wire.request(ApiKey.LIST_CONFIG_RESOURCES, 1, ListConfigResourcesRequest(resource_types=(TOPIC,)))
     assert "listed" in {resource.resource_name for resource in response.config_resources}
 
 

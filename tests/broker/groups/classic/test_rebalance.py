@@ -26,7 +26,7 @@ def waiting(**options: int) -> GroupContext:
 
 def test_a_dynamic_member_first_gets_member_id_required() -> None:
     group = GroupContext()
-    member_id = group.ask_for_id()
+    member_id = group.request_member_id()
     assert member_id.startswith("client-")
     joined = group.begin_join(member_id)
     assert group.is_parked(joined)
@@ -45,7 +45,7 @@ def test_before_version_4_a_member_joins_without_requesting_an_id() -> None:
 
 def test_an_unused_member_id_expires_with_the_session() -> None:
     group = GroupContext()
-    member_id = group.ask_for_id()
+    member_id = group.request_member_id()
     group.advance(SESSION_MS)
     assert group.join(member_id).error_code is ErrorCode.UNKNOWN_MEMBER_ID
 
@@ -70,7 +70,7 @@ def test_the_initial_delay_is_extended_by_newcomers_up_to_the_rebalance_timeout(
 def test_the_first_generation_waits_for_pending_members() -> None:
     group = waiting(newcomers_wait_ms=10)
     _, first = group.begin_joining()
-    second, gone = group.ask_for_id(), group.ask_for_id()
+    second, gone = group.request_member_id(), group.request_member_id()
     group.advance(0)
     assert group.is_parked(first)
     joining = group.begin_join(second)
@@ -86,9 +86,9 @@ def test_the_first_generation_waits_for_pending_members() -> None:
 def test_the_first_generation_starts_when_the_last_pending_member_joins() -> None:
     group = waiting(group_initial_rebalance_delay_ms=100, newcomers_wait_ms=10)
     _, first = group.begin_joining()
-    second = group.ask_for_id()
+    second = group.request_member_id()
     group.advance(99)
-    third = group.ask_for_id()
+    third = group.request_member_id()
     group.advance(1)
     joining = group.begin_join(second)
     assert group.is_parked(first)
@@ -191,7 +191,7 @@ def test_a_newcomer_starts_a_rebalance_that_ends_when_all_have_rejoined() -> Non
 def test_a_pending_member_id_delays_the_rebalance() -> None:
     group = GroupContext()
     generation, (leader,) = group.stable_group(1)
-    group.ask_for_id()
+    group.request_member_id()
     again = group.begin_join(leader)
     assert group.is_parked(again)
     group.advance(SESSION_MS)
@@ -314,7 +314,7 @@ def test_a_batch_leave_has_a_result_for_each_member() -> None:
 def test_a_pending_member_can_leave() -> None:
     group = GroupContext()
     _, (leader,) = group.stable_group(1)
-    pending = group.ask_for_id()
+    pending = group.request_member_id()
     again = group.begin_join(leader)
     group.leave(pending)
     assert group.reply_to(again).generation_id == 2
@@ -361,9 +361,9 @@ def test_a_group_that_is_too_large_when_loaded_keeps_those_that_rejoin_first() -
 
 def test_a_pending_member_rejected_by_a_full_group_is_no_longer_awaited() -> None:
     group = waiting(group_max_size=2)
-    ids = [group.ask_for_id() for _ in range(3)]
-    first, second, refused = [group.begin_join(member_id) for member_id in ids]
-    assert group.reply_to(refused).error_code is ErrorCode.GROUP_MAX_SIZE_REACHED
+    ids = [group.request_member_id() for _ in range(3)]
+    first, second, rejected = [group.begin_join(member_id) for member_id in ids]
+    assert group.reply_to(rejected).error_code is ErrorCode.GROUP_MAX_SIZE_REACHED
     group.advance(0)
     assert group.reply_to(first).generation_id == group.reply_to(second).generation_id == 1
     again = [group.begin_join(member_id, using=protocols(range=b"new")) for member_id in ids[:2]]
@@ -374,7 +374,7 @@ def test_a_rebalance_completes_when_a_full_group_rejects_the_last_pending_member
     group = waiting(group_max_size=2)
     generation, (leader, other) = group.stable_group(2)
     joining = group.begin_join(leader)
-    late = group.ask_for_id()
+    late = group.request_member_id()
     rejoining = group.begin_join(other)
     assert group.is_parked(joining)
     assert group.join(late).error_code is ErrorCode.GROUP_MAX_SIZE_REACHED
@@ -383,7 +383,7 @@ def test_a_rebalance_completes_when_a_full_group_rejects_the_last_pending_member
 
 def test_a_new_member_with_an_incompatible_protocol_is_no_longer_awaited() -> None:
     group = GroupContext()
-    ids = [group.ask_for_id() for _ in range(2)]
+    ids = [group.request_member_id() for _ in range(2)]
     first = group.begin_join(ids[0])
     assert group.join(ids[1], using=protocols(other=b"")).error_code is ErrorCode.INCONSISTENT_GROUP_PROTOCOL
     group.advance(0)
@@ -396,7 +396,7 @@ def test_a_new_member_with_an_incompatible_protocol_is_no_longer_awaited() -> No
 def test_a_rebalance_completes_when_the_last_pending_member_is_rejected(wrong: dict[str, Any]) -> None:
     group = GroupContext()
     generation, (leader,) = group.stable_group(1)
-    late = group.ask_for_id()
+    late = group.request_member_id()
     joining = group.begin_join(leader)
     assert group.is_parked(joining)
     assert group.join(late, **wrong).error_code is not ErrorCode.NONE
@@ -406,7 +406,7 @@ def test_a_rebalance_completes_when_the_last_pending_member_is_rejected(wrong: d
 @pytest.mark.parametrize("delay_ms", [0, 3_000, REBALANCE_MS])
 def test_new_members_are_awaited_at_most_for_the_rebalance_timeout(delay_ms: int) -> None:
     group = waiting(newcomers_wait_ms=2 * REBALANCE_MS, group_initial_rebalance_delay_ms=delay_ms)
-    group.ask_for_id(session_ms=1_800_000)
+    group.request_member_id(session_ms=1_800_000)
     _, joined = group.begin_joining()
     group.advance(REBALANCE_MS - 1)
     assert group.is_parked(joined)
@@ -416,7 +416,7 @@ def test_new_members_are_awaited_at_most_for_the_rebalance_timeout(delay_ms: int
 
 def test_an_id_that_expires_does_not_end_the_initial_delay() -> None:
     group = waiting(group_initial_rebalance_delay_ms=3_000)
-    group.ask_for_id()
+    group.request_member_id()
     group.advance(SESSION_MS - 1_000)
     _, first = group.begin_joining()
     group.advance(2_000)

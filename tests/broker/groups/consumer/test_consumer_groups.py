@@ -47,8 +47,8 @@ def test_a_partition_is_assigned_only_after_its_owner_revoked_it() -> None:
     b.take(response)
     assert group.describe_consumers().group_state == "Reconciling"
     # Member a keeps two partitions. Member b gets nothing until a reports that it owns only those two.
-    asked = group.beat("a", 2, owned=ALL)
-    assert (asked.member_epoch, group.assigned(asked)) == (2, {"topic": (0, 1)})
+    result = group.beat("a", 2, owned=ALL)
+    assert (result.member_epoch, group.assigned(result)) == (2, {"topic": (0, 1)})
     assert group.assigned(group.beat("a", 2, owned=ALL)) is None
     assert group.assigned(group.beat("b", 3)) is None
     assert group.assigned(group.beat("a", 2)) is None, "who does not say what it has, has what it had"
@@ -297,8 +297,8 @@ def test_a_member_loses_the_partitions_of_unsubscribed_topics() -> None:
     group = ConsumerContext(topics={"topic": 2, "other": 2})
     a = Consumer(group, "a")
     a.poll()
-    asked = group.beat("a", 2, subscribed_topic_names=("other",), owned={"topic": [0, 1]})
-    assert (asked.member_epoch, group.assigned(asked)) == (2, {})
+    response = group.beat("a", 2, subscribed_topic_names=("other",), owned={"topic": [0, 1]})
+    assert (response.member_epoch, group.assigned(response)) == (2, {})
     done = group.beat("a", 2, owned={})
     assert (done.member_epoch, group.assigned(done)) == (3, {"other": (0, 1)})
 

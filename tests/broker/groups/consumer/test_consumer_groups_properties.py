@@ -222,7 +222,7 @@ class ConsumerGroupModel(ConsumerProtocolModel):
         self.group.lose_uncommitted()
 
     @rule(at=clients_at)
-    def refuse_an_append(self, at: int) -> None:
+    def reject_an_append(self, at: int) -> None:
         self.group.append_error = ErrorCode.KAFKA_STORAGE_ERROR
         self.poll(self.clients[at])
         self.group.append_error = None
@@ -302,7 +302,7 @@ class ConsumerGroupModel(ConsumerProtocolModel):
         assert {regex for regex, _ in group.regexes.items()} <= set(group.subscriptions.regexes)
 
     @invariant()
-    def nobody_waits_for_long_when_nothing_is_being_written(self) -> None:
+    def no_request_waits_long_without_a_write(self) -> None:
         machine = self.group.machine
         is_written = self.group.high_watermark == self.group.shard.end_offset
         if is_written and machine.heartbeats.batches.is_open(GROUP):

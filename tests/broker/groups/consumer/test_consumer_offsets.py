@@ -125,8 +125,8 @@ def test_offsets_of_unsubscribed_topics_can_be_deleted_from_an_active_group() ->
     a.poll()
     group.commit_offsets({("topic", 0): 1, ("other", 0): 2}, member_id="a", generation_id=2)
     group.beat("a", 2, subscribed_topic_names=("topic",), owned={"topic": [0]})
-    answers = group.delete_offsets(("topic", 0), ("other", 0))
-    errors = {t.name: t.partitions[0].error_code for t in answers.topics}
+    responses = group.delete_offsets(("topic", 0), ("other", 0))
+    errors = {t.name: t.partitions[0].error_code for t in responses.topics}
     assert errors == {"topic": ErrorCode.GROUP_SUBSCRIBED_TO_TOPIC, "other": ErrorCode.NONE}
     assert group.fetch_offsets() == {("topic", 0): 1}
 

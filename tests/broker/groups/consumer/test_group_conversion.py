@@ -144,7 +144,7 @@ def test_the_group_is_downgraded_when_the_last_consumer_times_out() -> None:
 
 def test_waiting_members_are_notified_when_their_group_is_converted() -> None:
     group = ConsumerContext()
-    a = group.ask_for_id()
+    a = group.request_member_id()
     joining = group.begin_join(a)
     response = group.enter("b")
     assert group.reply_to(joining).error_code is ErrorCode.REBALANCE_IN_PROGRESS
@@ -156,7 +156,7 @@ def test_a_classic_consumer_may_join_a_consumer_group() -> None:
     group = ConsumerContext()
     b = Consumer(group, "b")
     b.poll()
-    a = group.ask_for_id()
+    a = group.request_member_id()
     assert rejoin(group, a) == (3, ())
     assert group.heartbeat(a, 3) is ErrorCode.NONE, "what it shall have is not free"
     settle(b, rounds=2)
@@ -179,7 +179,7 @@ def test_a_member_that_does_not_rejoin_or_sync_is_removed() -> None:
     group = ConsumerContext()
     b = Consumer(group, "b")
     b.poll()
-    a = group.ask_for_id(rebalance_ms=5_000)
+    a = group.request_member_id(rebalance_ms=5_000)
     joined = group.join(a, rebalance_ms=5_000)
     group.advance(5_000)
     assert group.sync(a, joined.generation_id).error_code is ErrorCode.UNKNOWN_MEMBER_ID
@@ -231,7 +231,7 @@ def test_the_migration_policy_limits_the_conversion_direction(policy: MigrationP
     if policy is MigrationPolicy.DISABLED:
         assert mixed.join().error_code is ErrorCode.INCONSISTENT_GROUP_PROTOCOL
         return
-    rejoin(mixed, mixed.ask_for_id())
+    rejoin(mixed, mixed.request_member_id())
     mixed.beat("b", -1)
     assert mixed.list(types=["classic"]) == ({GROUP: "PreparingRebalance"} if policy.may_downgrade else {})
 
@@ -241,7 +241,7 @@ def test_the_migration_policy_limits_the_conversion_direction(policy: MigrationP
 )
 def test_groups_with_custom_assignors_stay_classic(assignment: bytes) -> None:
     group = ConsumerContext()
-    a = group.ask_for_id()
+    a = group.request_member_id()
     joining = group.begin_join(a)
     group.advance(0)
     group.sync(a, group.reply_to(joining).generation_id, {a: assignment})
@@ -283,7 +283,7 @@ def test_a_member_keeps_its_session_deadline_through_a_conversion() -> None:
     group = ConsumerContext()
     generation_id, (a,) = settled_classic(group, None)
     for _ in range(2):
-        assert group.standing_heartbeat(a, generation_id) is ErrorCode.NONE
+        assert group.cached_heartbeat(a, generation_id) is ErrorCode.NONE
     Consumer(group, "b").poll()
     group.advance(SESSION_MS)
     assert [m.member_id for m in group.describe_consumers().members] == ["b"]

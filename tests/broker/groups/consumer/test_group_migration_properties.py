@@ -82,9 +82,7 @@ class GroupMigrationModel(ConsumerProtocolModel):
         if client.joining is not None or client.syncing is not None:
             return
         if client.generation_id >= 0 and client.is_synced:
-            error = self.group.standing_heartbeat(
-                client.member_id, client.generation_id, instance_id=client.instance_id
-            )
+            error = self.group.cached_heartbeat(client.member_id, client.generation_id, instance_id=client.instance_id)
             if error is ErrorCode.NONE:
                 return
             if error is not ErrorCode.REBALANCE_IN_PROGRESS:
@@ -252,7 +250,7 @@ class GroupMigrationModel(ConsumerProtocolModel):
     # Invariants
 
     @invariant()
-    def everybody_has_an_end(self) -> None:
+    def every_member_has_a_deadline(self) -> None:
         group = self.group.machine.table.groups.get(GROUP)
         if self.group.holding or group is None:
             return

@@ -31,8 +31,8 @@ def test_members_that_join_together_share_one_target_assignment() -> None:
         response = group.reply_to(token)
         # The first member still owns all partitions, and must release some before others get any.
         assert (response.member_epoch, group.assigned(response)) == (5, {})
-    asked = group.beat("a", 2, owned={"topic": range(6)})
-    kept = group.assigned(asked)
+    result = group.beat("a", 2, owned={"topic": range(6)})
+    kept = group.assigned(result)
     assert kept is not None
     assert len(kept["topic"]) == 2
     assert group.beat("a", 2, owned=kept).member_epoch == 5

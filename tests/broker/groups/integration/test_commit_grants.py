@@ -86,9 +86,9 @@ class Lab:
             protocol_type="consumer",
             protocols=(JoinGroupRequestProtocol(name="range", metadata=b"\0\0\0\0\0\0\xff\xff\xff\xff"),),
         )
-        joined = self.other.ask(ApiKey.JOIN_GROUP, 5 if instance_id else 3, request)
+        joined = self.other.request(ApiKey.JOIN_GROUP, 5 if instance_id else 3, request)
         who = {"member_id": joined.member_id, "generation_id": joined.generation_id}
-        assert self.other.ask(ApiKey.SYNC_GROUP, 2, SyncGroupRequest(group_id="group", **who)).error_code == 0
+        assert self.other.request(ApiKey.SYNC_GROUP, 2, SyncGroupRequest(group_id="group", **who)).error_code == 0
         return who | {"instance_id": instance_id}
 
 
@@ -132,7 +132,7 @@ def test_a_removed_classic_member_is_fenced(lab: Lab) -> None:
     who = lab.join()
     lab.get_grant(**who)
     leave = LeaveGroupRequest(group_id="group", members=(MemberIdentity(member_id=who["member_id"]),))
-    lab.other.ask(ApiKey.LEAVE_GROUP, 5, leave)
+    lab.other.request(ApiKey.LEAVE_GROUP, 5, leave)
     assert lab.commit(**who) is ErrorCode.UNKNOWN_MEMBER_ID
     assert fetch(lab.other, "group") == lab.offset - 1
 
@@ -193,7 +193,7 @@ def test_deletions_follow_granted_commits(lab: Lab) -> None:
         (ApiKey.DELETE_GROUPS, 2, DeleteGroupsRequest(groups_names=("group",))),
     ):
         lab.get_grant()
-        lab.other.ask(api, version, request)
+        lab.other.request(api, version, request)
         assert fetch(lab.other, "group") == -1
     lab.get_grant()
     lab.other.delete("topic")
@@ -236,8 +236,8 @@ def test_commits_are_metered_while_a_quota_exists(lab: Lab) -> None:
 
 def test_an_expired_login_ends_a_grant(lab: Lab) -> None:
     with Wire(lab.broker.ready.listeners["LOGIN"].port) as lab.wire:
-        lab.wire.ask(ApiKey.SASL_HANDSHAKE, 1, SaslHandshakeRequest(mechanism="PLAIN"))
-        lab.wire.ask(ApiKey.SASL_AUTHENTICATE, 2, SaslAuthenticateRequest(auth_bytes=b"\0alice\0secret"))
+        lab.wire.request(ApiKey.SASL_HANDSHAKE, 1, SaslHandshakeRequest(mechanism="PLAIN"))
+        lab.wire.request(ApiKey.SASL_AUTHENTICATE, 2, SaslAuthenticateRequest(auth_bytes=b"\0alice\0secret"))
         lab.get_grant()
         lab.broker.clock.advance(seconds=SESSION_MS / 1000 + 1)
         with pytest.raises(ClosedByBroker):
@@ -266,11 +266,11 @@ def test_a_bug_in_the_replay_of_granted_commits_reloads_the_shard(
         if trigger == "timer":
             lab.broker.clock.advance(minutes=11)
         else:
-            assert lab.other.ask(ApiKey.OFFSET_FETCH, 7, request).error_code is not ErrorCode.UNKNOWN_SERVER_ERROR
+            assert lab.other.request(ApiKey.OFFSET_FETCH, 7, request).error_code is not ErrorCode.UNKNOWN_SERVER_ERROR
         if failed.wait(0.2):
             break
     assert failed.is_set()
-    wait_until(lambda: lab.other.ask(ApiKey.OFFSET_FETCH, 7, request).error_code is ErrorCode.NONE)
+    wait_until(lambda: lab.other.request(ApiKey.OFFSET_FETCH, 7, request).error_code is ErrorCode.NONE)
     assert fetch(lab.other, "group") == acknowledged
     lab.get_grant()
 
@@ -288,7 +288,7 @@ def test_concurrent_clients_read_their_commits_while_python_writes_to_the_same_s
     def disturb() -> None:
         while not is_over.is_set():
             assert commit(lab.other, "passing", 1) is ErrorCode.NONE
-            lab.other.ask(ApiKey.DELETE_GROUPS, 2, DeleteGroupsRequest(groups_names=("passing",)))
+            lab.other.request(ApiKey.DELETE_GROUPS, 2, DeleteGroupsRequest(groups_names=("passing",)))
 
     with ThreadPoolExecutor(5) as threads:
         disturber = threads.submit(disturb)

@@ -66,8 +66,8 @@ def test_pipelined_commits_get_responses_in_order(port: int) -> None:
             wire.send(ApiKey.OFFSET_COMMIT, COMMIT_VERSION, commit_request("together", offset))
         wire.send(ApiKey.OFFSET_FETCH, 8, OffsetFetchRequest(groups=(OffsetFetchRequestGroup(group_id="together"),)))
         for _ in range(100):
-            answer = wire.receive(ApiKey.OFFSET_COMMIT, COMMIT_VERSION)
-            assert answer.topics[0].partitions[0].error_code is ErrorCode.NONE
+            response = wire.receive(ApiKey.OFFSET_COMMIT, COMMIT_VERSION)
+            assert response.topics[0].partitions[0].error_code is ErrorCode.NONE
         fetched = wire.receive(ApiKey.OFFSET_FETCH, 8)
         assert fetched.groups[0].topics == ()
         assert fetch(wire, "together") == 102
@@ -116,7 +116,7 @@ def test_a_member_heartbeats_and_commits_on_one_connection(port: int) -> None:
             assert member.beat() is ErrorCode.NONE
             assert commit(wire, "both", offset, **who) is ErrorCode.NONE
         leave = LeaveGroupRequest(group_id="both", members=(MemberIdentity(member_id=member.member_id),))
-        assert other.ask(ApiKey.LEAVE_GROUP, 5, leave).error_code is ErrorCode.NONE
+        assert other.request(ApiKey.LEAVE_GROUP, 5, leave).error_code is ErrorCode.NONE
         assert commit(wire, "both", 20, **who) is ErrorCode.UNKNOWN_MEMBER_ID
         assert member.beat() is ErrorCode.UNKNOWN_MEMBER_ID
         assert commit(wire, "both", 30) is ErrorCode.NONE, "without a generation, as the group is empty"
@@ -135,8 +135,8 @@ def test_a_commit_with_another_member_epoch_is_rejected(port: int) -> None:
             assert commit(wire, "epochs", offset, **who) is ErrorCode.NONE
             consumer.beat()
         Consumer(other, "epochs")
-        answers = {commit(each, "epochs", 20, **who) for each in (wire, fresh)}
-        assert len(answers) == 1
+        responses = {commit(each, "epochs", 20, **who) for each in (wire, fresh)}
+        assert len(responses) == 1
         stranger = {"member_id": "stranger", "generation_id": consumer.epoch}
         assert commit(wire, "epochs", 21, **stranger) is ErrorCode.UNKNOWN_MEMBER_ID
 
@@ -145,7 +145,7 @@ def test_a_deleted_group_starts_from_scratch(port: int) -> None:
     with Wire(port) as wire, Wire(port) as other:
         for offset in range(10):
             commit(wire, "deleted", offset)
-        deleted = other.ask(ApiKey.DELETE_GROUPS, 2, DeleteGroupsRequest(groups_names=("deleted",)))
+        deleted = other.request(ApiKey.DELETE_GROUPS, 2, DeleteGroupsRequest(groups_names=("deleted",)))
         assert deleted.results[0].error_code is ErrorCode.NONE
         assert fetch(other, "deleted") == -1
         for offset in range(10, 15):
@@ -175,17 +175,17 @@ def test_a_plain_commit_wins_over_an_open_transaction(port: int) -> None:
             commit(wire, "wins", offset)
         ids = {"producer_id": producer.producer_id, "producer_epoch": producer.epoch}
         add = AddOffsetsToTxnRequest(transactional_id="wins-tx", group_id="wins", **ids)
-        assert other.ask(ApiKey.ADD_OFFSETS_TO_TXN, 3, add).error_code is ErrorCode.NONE
+        assert other.request(ApiKey.ADD_OFFSETS_TO_TXN, 3, add).error_code is ErrorCode.NONE
         partition = TxnOffsetCommitRequestPartition(partition_index=0, committed_offset=100, committed_metadata="")
         topic = TxnOffsetCommitRequestTopic(name="topic", partitions=(partition,))
         pend = TxnOffsetCommitRequest(transactional_id="wins-tx", group_id="wins", topics=(topic,), **ids)
-        pended = other.ask(ApiKey.TXN_OFFSET_COMMIT, 3, pend)
+        pended = other.request(ApiKey.TXN_OFFSET_COMMIT, 3, pend)
         assert pended.topics[0].partitions[0].error_code is ErrorCode.NONE
         assert commit(wire, "wins", 5) is ErrorCode.NONE
         assert fetch(wire, "wins") == 5
         assert fetch(wire, "wins", stable=True) is ErrorCode.UNSTABLE_OFFSET_COMMIT
         end = EndTxnRequest(transactional_id="wins-tx", committed=True, **ids)
-        assert other.ask(ApiKey.END_TXN, 3, end).error_code is ErrorCode.NONE
+        assert other.request(ApiKey.END_TXN, 3, end).error_code is ErrorCode.NONE
         deadline = time.monotonic() + PATIENCE_S
         while fetch(wire, "wins", stable=True) is ErrorCode.UNSTABLE_OFFSET_COMMIT:
             assert time.monotonic() < deadline

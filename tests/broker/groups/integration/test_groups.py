@@ -37,7 +37,7 @@ def create_topic(wire: Wire, name: str) -> None:
     """Create a topic through auto-creation."""
     request = MetadataRequest(topics=(MetadataRequestTopic(name=name),), allow_auto_topic_creation=True)
     for _ in range(100):
-        (topic,) = wire.ask(ApiKey.METADATA, 12, request).topics
+        (topic,) = wire.request(ApiKey.METADATA, 12, request).topics
         if topic.error_code is ErrorCode.NONE:
             return
         time.sleep(0.05)
@@ -49,17 +49,17 @@ def player(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Player]:
     with EmbeddedBroker(tmp_path_factory.mktemp("groups"), settings=SETTINGS) as broker:
         with Wire(broker.port) as wire:
             create_topic(wire, TOPIC)
-            found = wire.ask(ApiKey.FIND_COORDINATOR, 4, FindCoordinatorRequest(coordinator_keys=("any",)))
-            assert found.coordinators[0].error_code is ErrorCode.NONE, "the first answer is one to work with"
+            found = wire.request(ApiKey.FIND_COORDINATOR, 4, FindCoordinatorRequest(coordinator_keys=("any",)))
+            assert found.coordinators[0].error_code is ErrorCode.NONE, "the first response is one to work with"
         yield Player(broker.port)
 
 
 @pytest.mark.parametrize("number", range(len(SCENARIOS)), ids=list(SCENARIOS))
 def test_responses_match_kafka(player: Player, number: int) -> None:
     name = list(SCENARIOS)[number]
-    answers = player.play(SCENARIOS[name], group_id=f"golden-{number}")
-    for at, (ours, kafkas) in enumerate(zip(answers, GOLDEN[name], strict=True)):
-        assert ours == kafkas, f"answer {at} of {name!r}"
+    responses = player.play(SCENARIOS[name], group_id=f"golden-{number}")
+    for at, (ours, kafkas) in enumerate(zip(responses, GOLDEN[name], strict=True)):
+        assert ours == kafkas, f"response {at} of {name!r}"
 
 
 def join_request(member_id: str) -> JoinGroupRequest:
@@ -78,9 +78,9 @@ def test_a_group_survives_kill_9(tmp_path: Path) -> None:
     with broker:
         with Wire(broker.port) as wire:
             create_topic(wire, TOPIC)
-            wire.ask(ApiKey.FIND_COORDINATOR, 4, FindCoordinatorRequest(coordinator_keys=("group",)))
-            member_id = wire.ask(ApiKey.JOIN_GROUP, 9, join_request("")).member_id
-            joined: JoinGroupResponse = wire.ask(ApiKey.JOIN_GROUP, 9, join_request(member_id))
+            wire.request(ApiKey.FIND_COORDINATOR, 4, FindCoordinatorRequest(coordinator_keys=("group",)))
+            member_id = wire.request(ApiKey.JOIN_GROUP, 9, join_request("")).member_id
+            joined: JoinGroupResponse = wire.request(ApiKey.JOIN_GROUP, 9, join_request(member_id))
             sync = SyncGroupRequest(
                 group_id="group",
                 generation_id=joined.generation_id,
@@ -89,7 +89,7 @@ def test_a_group_survives_kill_9(tmp_path: Path) -> None:
                 protocol_name="range",
                 assignments=(SyncGroupRequestAssignment(member_id=member_id, assignment=b"part"),),
             )
-            assert wire.ask(ApiKey.SYNC_GROUP, 5, sync).assignment == b"part"
+            assert wire.request(ApiKey.SYNC_GROUP, 5, sync).assignment == b"part"
             commit = OffsetCommitRequest(
                 group_id="group",
                 generation_id_or_member_epoch=joined.generation_id,
@@ -101,14 +101,14 @@ def test_a_group_survives_kill_9(tmp_path: Path) -> None:
                     ),
                 ),
             )
-            committed = wire.ask(ApiKey.OFFSET_COMMIT, 9, commit)
+            committed = wire.request(ApiKey.OFFSET_COMMIT, 9, commit)
             assert committed.topics[0].partitions[0].error_code is ErrorCode.NONE
         broker.kill()
         broker.start()
         with Wire(broker.port) as wire:
             heartbeat = HeartbeatRequest(group_id="group", generation_id=joined.generation_id, member_id=member_id)
-            assert wire.ask(ApiKey.HEARTBEAT, 4, heartbeat).error_code is ErrorCode.NONE
-            assert wire.ask(ApiKey.SYNC_GROUP, 5, sync).assignment == b"part"
+            assert wire.request(ApiKey.HEARTBEAT, 4, heartbeat).error_code is ErrorCode.NONE
+            assert wire.request(ApiKey.SYNC_GROUP, 5, sync).assignment == b"part"
             fetch = OffsetFetchRequest(groups=(OffsetFetchRequestGroup(group_id="group", topics=None),))
-            (group,) = wire.ask(ApiKey.OFFSET_FETCH, 9, fetch).groups
+            (group,) = wire.request(ApiKey.OFFSET_FETCH, 9, fetch).groups
             assert group.topics[0].partitions[0].committed_offset == 42

@@ -64,7 +64,7 @@ class Member(threading.Thread):
     def talk(self, wire: Wire) -> None:
         fetch = OffsetFetchRequest(groups=(OffsetFetchRequestGroup(group_id=self.group_id, topics=None),))
         while True:  # retry while the group is loading, so that it is checked even after the last crash
-            (group,) = wire.ask(ApiKey.OFFSET_FETCH, 9, fetch).groups
+            (group,) = wire.request(ApiKey.OFFSET_FETCH, 9, fetch).groups
             if group.error_code is ErrorCode.NONE:
                 break
             assert group.error_code in AGAIN
@@ -89,7 +89,7 @@ class Member(threading.Thread):
                 protocol_type="consumer",
                 protocols=(JoinGroupRequestProtocol(name="range", metadata=b"\0\0\0\0\0\0\xff\xff\xff\xff"),),
             )
-            joined = wire.ask(ApiKey.JOIN_GROUP, 9, request)
+            joined = wire.request(ApiKey.JOIN_GROUP, 9, request)
             self.member_id = joined.member_id
         if joined.error_code is not ErrorCode.NONE:
             self.member_id = ""
@@ -102,7 +102,7 @@ class Member(threading.Thread):
             protocol_name="range",
             assignments=(SyncGroupRequestAssignment(member_id=self.member_id, assignment=b"all"),),
         )
-        synced = wire.ask(ApiKey.SYNC_GROUP, 5, sync)
+        synced = wire.request(ApiKey.SYNC_GROUP, 5, sync)
         if synced.error_code is ErrorCode.NONE:
             assert joined.generation_id > self.generation_id
             self.generation_id = joined.generation_id
@@ -120,14 +120,14 @@ class Member(threading.Thread):
                 ),
             ),
         )
-        code = wire.ask(ApiKey.OFFSET_COMMIT, 9, request).topics[0].partitions[0].error_code
+        code = wire.request(ApiKey.OFFSET_COMMIT, 9, request).topics[0].partitions[0].error_code
         if code is ErrorCode.NONE:
             self.acknowledged = self.sent
         elif code not in AGAIN:
             # A membership that was acknowledged before the crash must survive it.
             self.failure = f"{self.group_id}: {code.name} after {self.joins} joins"
         heartbeat = HeartbeatRequest(group_id=self.group_id, generation_id=self.generation_id, member_id=self.member_id)
-        wire.ask(ApiKey.HEARTBEAT, 4, heartbeat)
+        wire.request(ApiKey.HEARTBEAT, 4, heartbeat)
 
 
 @pytest.mark.soak
@@ -138,9 +138,9 @@ def test_groups_survive_any_number_of_kills(tmp_path: Path, fresh_seed: int) -> 
     with BrokerProcess(tmp_path / "data") as broker:
         with Wire(broker.port) as wire:
             request = MetadataRequest(topics=(MetadataRequestTopic(name=TOPIC),), allow_auto_topic_creation=True)
-            while wire.ask(ApiKey.METADATA, 12, request).topics[0].error_code is not ErrorCode.NONE:
+            while wire.request(ApiKey.METADATA, 12, request).topics[0].error_code is not ErrorCode.NONE:
                 time.sleep(0.05)
-            wire.ask(ApiKey.FIND_COORDINATOR, 4, FindCoordinatorRequest(coordinator_keys=("group-0",)))
+            wire.request(ApiKey.FIND_COORDINATOR, 4, FindCoordinatorRequest(coordinator_keys=("group-0",)))
         members = [Member(broker, f"group-{i}") for i in range(4)]
         for member in members:
             member.start()

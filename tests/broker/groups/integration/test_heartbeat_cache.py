@@ -23,7 +23,7 @@ def port(tmp_path_factory: pytest.TempPathFactory) -> Iterator[int]:
     with EmbeddedBroker(tmp_path_factory.mktemp("standing"), settings=SETTINGS) as broker:
         with Wire(broker.port) as wire:
             wire.create_with("topic", partitions=2)
-            wire.ask(ApiKey.FIND_COORDINATOR, 4, FindCoordinatorRequest(coordinator_keys=("any",)))
+            wire.request(ApiKey.FIND_COORDINATOR, 4, FindCoordinatorRequest(coordinator_keys=("any",)))
         yield broker.port
 
 
@@ -69,10 +69,10 @@ def test_a_consumer_stays_while_it_heartbeats_and_learns_of_other_members(port: 
         consumer = Consumer(wire, "consumers")
         until = time.monotonic() + 3 * SESSION_MS / 1000
         while time.monotonic() < until:
-            answer = consumer.beat()
-            assert (answer.member_epoch, answer.assignment) == (consumer.epoch, None)
+            cached = consumer.beat()
+            assert (cached.member_epoch, cached.assignment) == (consumer.epoch, None)
             time.sleep(0.05)
         Consumer(other, "consumers")
-        answer = consumer.beat()
-        assert answer.assignment is not None
-        assert sum(len(t.partitions) for t in answer.assignment.topic_partitions) == 1
+        cached = consumer.beat()
+        assert cached.assignment is not None
+        assert sum(len(t.partitions) for t in cached.assignment.topic_partitions) == 1

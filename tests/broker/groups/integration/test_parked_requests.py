@@ -27,7 +27,7 @@ def broker(tmp_path_factory: pytest.TempPathFactory) -> Iterator[EmbeddedBroker]
     settings = {"group.initial.rebalance.delay.ms": "0"}
     directory: Path = tmp_path_factory.mktemp("data") / "d"
     with EmbeddedBroker(directory, settings=settings) as running, Wire(running.port) as wire:
-        wire.ask(ApiKey.FIND_COORDINATOR, 4, FindCoordinatorRequest(coordinator_keys=("any",)))
+        wire.request(ApiKey.FIND_COORDINATOR, 4, FindCoordinatorRequest(coordinator_keys=("any",)))
         yield running
 
 
@@ -43,7 +43,7 @@ def join_request(group_id: str, member_id: str = "", *, rebalance_ms: int = 60_0
 
 
 def join(wire: Wire, *args: str, rebalance_ms: int = 60_000) -> JoinGroupResponse:
-    joined: JoinGroupResponse = wire.ask(ApiKey.JOIN_GROUP, JOIN, join_request(*args, rebalance_ms=rebalance_ms))
+    joined: JoinGroupResponse = wire.request(ApiKey.JOIN_GROUP, JOIN, join_request(*args, rebalance_ms=rebalance_ms))
     assert joined.error_code is ErrorCode.NONE
     return joined
 
@@ -55,12 +55,12 @@ def test_requests_after_a_parked_request_get_their_responses_after_it(broker: Em
         other.send(ApiKey.API_VERSIONS, 0, ApiVersionsRequest())
         other.send(ApiKey.API_VERSIONS, 0, ApiVersionsRequest())
         beat = HeartbeatRequest(group_id="order", generation_id=first.generation_id, member_id=first.member_id)
-        while wire.ask(ApiKey.HEARTBEAT, 2, beat).error_code is ErrorCode.NONE:
+        while wire.request(ApiKey.HEARTBEAT, 2, beat).error_code is ErrorCode.NONE:
             pass
         assert join(wire, "order", first.member_id).generation_id == 2
-        answers = [other.receive_frame() for _ in range(3)]
-    assert [struct.unpack_from(">i", answer)[0] for answer in answers] == [1, 2, 3]
-    assert decode_response_frame(ApiKey.JOIN_GROUP, JOIN, answers[0]).message.generation_id == 2
+        responses = [other.receive_frame() for _ in range(3)]
+    assert [struct.unpack_from(">i", response)[0] for response in responses] == [1, 2, 3]
+    assert decode_response_frame(ApiKey.JOIN_GROUP, JOIN, responses[0]).message.generation_id == 2
 
 
 def test_a_parked_request_completes_when_the_awaited_members_time_out(broker: EmbeddedBroker, wire: Wire) -> None:
@@ -70,7 +70,7 @@ def test_a_parked_request_completes_when_the_awaited_members_time_out(broker: Em
     assert (second.generation_id, second.leader) == (2, second.member_id)
     assert [member.member_id for member in second.members] == [second.member_id]
     beat = HeartbeatRequest(group_id="time", generation_id=first.generation_id, member_id=first.member_id)
-    assert wire.ask(ApiKey.HEARTBEAT, 2, beat).error_code is ErrorCode.UNKNOWN_MEMBER_ID
+    assert wire.request(ApiKey.HEARTBEAT, 2, beat).error_code is ErrorCode.UNKNOWN_MEMBER_ID
 
 
 def test_a_disconnected_client_gets_no_response_and_blocks_no_other(broker: EmbeddedBroker, wire: Wire) -> None:
@@ -78,7 +78,7 @@ def test_a_disconnected_client_gets_no_response_and_blocks_no_other(broker: Embe
     beat = HeartbeatRequest(group_id="gone", generation_id=first.generation_id, member_id=first.member_id)
     with Wire(broker.port) as other:
         other.send(ApiKey.JOIN_GROUP, JOIN, join_request("gone"))
-        while wire.ask(ApiKey.HEARTBEAT, 2, beat).error_code is ErrorCode.NONE:
+        while wire.request(ApiKey.HEARTBEAT, 2, beat).error_code is ErrorCode.NONE:
             pass
     rejoined = join(wire, "gone", first.member_id)
     assert rejoined.generation_id == 2

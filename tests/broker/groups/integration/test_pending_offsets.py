@@ -49,8 +49,8 @@ def put(wire: Wire, offset: int) -> None:
     )
     data = TopicProduceData(name=CONSUMER_OFFSETS, partition_data=(PartitionProduceData(index=INDEX, records=batch),))
     request = ProduceRequest(transactional_id="tx", acks=-1, timeout_ms=5_000, topic_data=(data,))
-    answer = wire.ask(ApiKey.PRODUCE, 12, request, client_id="__admin_client")
-    assert answer.responses[0].partition_responses[0].error_code is ErrorCode.NONE, answer
+    response = wire.request(ApiKey.PRODUCE, 12, request, client_id="__admin_client")
+    assert response.responses[0].partition_responses[0].error_code is ErrorCode.NONE, response
 
 
 def end(wire: Wire, *, commit: bool) -> None:
@@ -61,16 +61,16 @@ def end(wire: Wire, *, commit: bool) -> None:
         topics=(WritableTxnMarkerTopic(name=CONSUMER_OFFSETS, partition_indexes=(INDEX,)),),
         coordinator_epoch=1,
     )
-    answer = wire.ask(ApiKey.WRITE_TXN_MARKERS, 1, WriteTxnMarkersRequest(markers=(marker,)))
-    assert answer.markers[0].topics[0].partitions[0].error_code is ErrorCode.NONE, answer
+    response = wire.request(ApiKey.WRITE_TXN_MARKERS, 1, WriteTxnMarkersRequest(markers=(marker,)))
+    assert response.markers[0].topics[0].partitions[0].error_code is ErrorCode.NONE, response
 
 
 def fetched(wire: Wire, *, stable: bool) -> ErrorCode | int:
     wanted = OffsetFetchRequestGroup(
         group_id=GROUP, topics=(OffsetFetchRequestTopics(name="t", partition_indexes=(0,)),)
     )
-    answer = wire.ask(ApiKey.OFFSET_FETCH, 9, OffsetFetchRequest(groups=(wanted,), require_stable=stable))
-    (found,) = answer.groups[0].topics[0].partitions
+    response = wire.request(ApiKey.OFFSET_FETCH, 9, OffsetFetchRequest(groups=(wanted,), require_stable=stable))
+    (found,) = response.groups[0].topics[0].partitions
     offset: int = found.committed_offset
     return found.error_code or offset
 
@@ -79,7 +79,7 @@ def fetched(wire: Wire, *, stable: bool) -> ErrorCode | int:
 def test_a_marker_resolves_offsets_left_pending_before_a_restart(data_dir: Path, commit: bool, expected: int) -> None:
     with serving(data_dir, Table()) as broker, Wire(broker.port) as wire:
         wire.create("t")
-        wire.ask(ApiKey.FIND_COORDINATOR, 4, FindCoordinatorRequest(coordinator_keys=(GROUP,)))
+        wire.request(ApiKey.FIND_COORDINATOR, 4, FindCoordinatorRequest(coordinator_keys=(GROUP,)))
         put(wire, 5)
     with serving(data_dir, Table()) as broker, Wire(broker.port) as wire:
         assert (fetched(wire, stable=False), fetched(wire, stable=True)) == (-1, ErrorCode.UNSTABLE_OFFSET_COMMIT)

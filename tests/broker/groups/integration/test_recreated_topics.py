@@ -21,7 +21,7 @@ def listed(wire: Wire, group: str, *, version: int, is_stable: bool) -> list[int
     request = OffsetFetchRequest(
         groups=(OffsetFetchRequestGroup(group_id=group, topics=None),), require_stable=is_stable
     )
-    (found,) = wire.ask(ApiKey.OFFSET_FETCH, version, request).groups
+    (found,) = wire.request(ApiKey.OFFSET_FETCH, version, request).groups
     assert found.error_code is ErrorCode.NONE
     return [partition.committed_offset for topic in found.topics for partition in topic.partitions]
 
@@ -34,7 +34,7 @@ def test_the_new_topic_does_not_get_the_offsets_of_the_old(
     monkeypatch.setattr(GroupMachine, "on_topics_deleted", lambda *_: Outcome())
     with ottla.embedded() as broker:
         with Wire(broker.port) as wire:
-            wire.ask(ApiKey.FIND_COORDINATOR, 4, FindCoordinatorRequest(coordinator_keys=("group",)))
+            wire.request(ApiKey.FIND_COORDINATOR, 4, FindCoordinatorRequest(coordinator_keys=("group",)))
             wire.create("topic")
             wire.create("kept")
             wait_until(lambda: commit(wire, "group", 7, topic="kept") is ErrorCode.NONE)

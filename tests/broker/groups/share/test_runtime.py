@@ -62,7 +62,7 @@ class States:
 
 
 def test_alter_offsets_responds_only_after_the_change_is_committed() -> None:
-    answers: list[AlterShareGroupOffsetsResponse] = []
+    responses: list[AlterShareGroupOffsetsResponse] = []
 
     async def main() -> None:
         groups = Groups()
@@ -76,7 +76,7 @@ def test_alter_offsets_responds_only_after_the_change_is_committed() -> None:
         )
 
         async def alter() -> None:
-            answers.append(
+            responses.append(
                 await shares.alter_offsets(AlterShareGroupOffsetsRequest(group_id="g"), Caller(0, 0, "c", "/h", ""))
             )
 
@@ -84,8 +84,8 @@ def test_alter_offsets_responds_only_after_the_change_is_committed() -> None:
             nursery.start_soon(alter)
             await trio.testing.wait_all_tasks_blocked()
             assert groups.begun == {TOPIC: NamedSet("t", frozenset({0}))}
-            assert not answers
+            assert not responses
             groups.committed.set()
 
     trio.run(main)
-    assert answers == [RESPONSE]
+    assert responses == [RESPONSE]

@@ -62,7 +62,7 @@ def begun(topics: dict[str, int] | None = None, *members: str) -> ShareContext:
     context = ShareContext(topics=topics)
     for member_id in members or ("a",):
         context.enter(member_id, tuple(context.image.topic_ids))
-    context.answer_asked()
+    context.respond_to_pending()
     for member_id in members or ("a",):
         context.enter(member_id, tuple(context.image.topic_ids))
     return context
@@ -79,8 +79,8 @@ def test_partitions_are_assigned_once_their_states_are_initialized() -> None:
     response = context.enter("a")
     assert (response.member_epoch, context.assigned(response)) == (2, {})
     assert context.states() == ({"topic": {0, 1, 2, 3}}, {}, set())
-    (asked,) = context.answer_asked()
-    assert (asked.group_id, asked.state_epoch) == (GROUP, 2)
+    (requested,) = context.respond_to_pending()
+    assert (requested.group_id, requested.state_epoch) == (GROUP, 2)
     assert context.states() == ({}, {"topic": {0, 1, 2, 3}}, set())
     response = context.beat("a", 2)
     assert (response.member_epoch, context.assigned(response)) == (3, {"topic": (0, 1, 2, 3)})
@@ -91,14 +91,14 @@ def test_partitions_are_assigned_once_their_states_are_initialized() -> None:
 def test_a_failed_state_initialization_is_retried() -> None:
     context = ShareContext()
     context.enter("a")
-    assert context.answer_asked(fails=True)
+    assert context.respond_to_pending(fails=True)
     assert context.states() == ({}, {}, set())
     context.beat("a", 2)
-    assert context.answer_asked()
+    assert context.respond_to_pending()
     assert context.beat("a", 2).member_epoch == 3
 
 
-def test_an_unanswered_initialization_is_retried_after_a_delay_or_a_restart() -> None:
+def test_an_initialization_without_a_response_is_retried_after_a_delay_or_a_restart() -> None:
     context = ShareContext()
     context.enter("a")
     assert len(context.machine.share_heartbeats.take_initializations()) == 1
@@ -116,8 +116,8 @@ def test_a_topic_that_grows_gets_more_states() -> None:
     context = begun({"topic": 2})
     context.set_topics({"topic": 3})
     context.beat("a", 3)
-    (asked,) = context.answer_asked()
-    assert [set(topic.partitions) for topic in asked.topics.values()] == [{2}]
+    (requested,) = context.respond_to_pending()
+    assert [set(topic.partitions) for topic in requested.topics.values()] == [{2}]
     context.enter("a")
     assert partitions(context, "a") == {0, 1, 2}
 
@@ -133,7 +133,7 @@ def test_more_members_than_partitions_share_them() -> None:
 
 def test_invalid_epochs_are_fenced() -> None:
     context = begun()
-    assert context.beat("a", 2).error_code is ErrorCode.NONE, "the answer with the new epoch may have been lost"
+    assert context.beat("a", 2).error_code is ErrorCode.NONE, "the response with the new epoch may have been lost"
     assert context.beat("a", 1).error_code is ErrorCode.FENCED_MEMBER_EPOCH
     assert context.beat("a", 4).error_code is ErrorCode.FENCED_MEMBER_EPOCH
     assert context.beat("b", 3).error_code is ErrorCode.UNKNOWN_MEMBER_ID
@@ -202,7 +202,7 @@ def alter(context: ShareContext, **offsets: int) -> AlteredOffsets:
     return moved
 
 
-def forget(context: ShareContext, *topics: str) -> StateDeletion:
+def delete_offsets(context: ShareContext, *topics: str) -> StateDeletion:
     caller = context.caller(version=0)
     context.run(context.machine.share_states.begin_offset_deletion(GROUP, topics, caller))
     deletion = context.reply_to(caller.token)
@@ -231,25 +231,25 @@ def test_altering_offsets_creates_the_group() -> None:
 
 def test_states_are_deleted_in_two_steps() -> None:
     context = begun({"topic": 2, "other": 1})
-    assert forget(context, "topic").error is ErrorCode.NON_EMPTY_GROUP
+    assert delete_offsets(context, "topic").error is ErrorCode.NON_EMPTY_GROUP
     context.beat("a", -1)
-    deletion = forget(context, "topic", "nowhere")
+    deletion = delete_offsets(context, "topic", "nowhere")
     assert {topic.name for topic in deletion.topics.values()} == {"topic"}
     assert [topic.error_code for topic in deletion.rejected] == [ErrorCode.UNKNOWN_TOPIC_OR_PARTITION]
     assert context.states() == ({}, {"other": {0}}, {"topic"})
-    assert {topic.name for topic in forget(context, "topic").topics.values()} == {"topic"}, (
+    assert {topic.name for topic in delete_offsets(context, "topic").topics.values()} == {"topic"}, (
         "the first try may have failed"
     )
     caller = context.caller(version=0)
     context.run(context.machine.share_states.end_offset_deletion(GROUP, deletion.topics.keys(), caller))
     assert context.states() == ({}, {"other": {0}}, set())
-    assert not forget(context, "topic").topics
+    assert not delete_offsets(context, "topic").topics
 
 
 def test_deleted_states_are_reinitialized_when_a_member_returns() -> None:
     context = begun({"topic": 1})
     context.beat("a", -1)
-    forget(context, "topic")
+    delete_offsets(context, "topic")
     context.enter("a")
     assert context.states() == ({"topic": {0}}, {}, set())
 
@@ -258,9 +258,9 @@ def test_deleting_a_group_leaves_nothing() -> None:
     context = begun()
     caller = context.caller(version=0)
     context.run(context.machine.share_states.begin_deletion(GROUP, caller))
-    refused = context.reply_to(caller.token)
-    assert isinstance(refused, StateDeletion)
-    assert refused.error is ErrorCode.NON_EMPTY_GROUP
+    rejected = context.reply_to(caller.token)
+    assert isinstance(rejected, StateDeletion)
+    assert rejected.error is ErrorCode.NON_EMPTY_GROUP
     context.beat("a", -1)
     caller = context.caller(version=0)
     context.run(context.machine.share_states.begin_deletion(GROUP, caller))

@@ -28,11 +28,11 @@ MEMBERS = st.sampled_from(["a", "b", "c"])
 def members(draw: st.DrawFn) -> dict[str, MemberSpec]:
     wanted = st.sets(st.sampled_from(TOPICS), min_size=1)
     same = draw(st.booleans())
-    everybody = draw(wanted)
+    all_members = draw(wanted)
     found = {}
     for i in range(draw(st.integers(1, 7))):
         has = {IDS[name]: frozenset(draw(st.sets(st.integers(0, 6)))) for name in draw(wanted)}
-        topics = everybody if same else draw(wanted)
+        topics = all_members if same else draw(wanted)
         found[f"m{i}"] = MemberSpec(subscribed=frozenset(IDS[name] for name in topics), current=has)
     return found
 
@@ -68,18 +68,18 @@ class ShareGroupModel(RuleBasedStateMachine):
         self.epochs = dict.fromkeys("abc", 0)
         self.wants: dict[str, tuple[str, ...]] = dict.fromkeys("abc", ("t",))
         self.committed_epoch = 0
-        self.unheard: set[str] = set()
+        self.unreported: set[str] = set()
         """Members whose last request may be lost. They resend all fields."""
 
     def poll(self, member_id: str, *, whole: bool = False) -> None:
         epoch = self.epochs[member_id]
-        topics = self.wants[member_id] if whole or epoch == 0 or member_id in self.unheard else None
+        topics = self.wants[member_id] if whole or epoch == 0 or member_id in self.unreported else None
         token = self.group.begin_beat(member_id, epoch, subscribed_topic_names=topics)
         reply = self.group.replies.pop(token, None)
         if reply is None or reply.error is not ErrorCode.NONE:
-            self.unheard.add(member_id)
+            self.unreported.add(member_id)
             return
-        self.unheard.discard(member_id)
+        self.unreported.discard(member_id)
         response = reply.response
         assert response.error_code is not ErrorCode.UNKNOWN_SERVER_ERROR  # type: ignore[attr-defined]
         failed = response.error_code is not ErrorCode.NONE  # type: ignore[attr-defined]
@@ -100,8 +100,8 @@ class ShareGroupModel(RuleBasedStateMachine):
         self.epochs[member_id] = 0
 
     @rule(fails=st.booleans())
-    def share_coordinator_answers(self, fails: bool) -> None:
-        self.group.answer_asked(fails=fails)
+    def share_coordinator_responds(self, fails: bool) -> None:
+        self.group.respond_to_pending(fails=fails)
 
     @rule(ms=st.sampled_from([500, 5_000, 46_000]))
     def wait(self, ms: int) -> None:
@@ -139,7 +139,7 @@ class ShareGroupModel(RuleBasedStateMachine):
         for _ in range(8):
             for member_id in self.epochs:
                 self.poll(member_id)
-            self.group.answer_asked()
+            self.group.respond_to_pending()
             self.group.advance(1_000)
         group = self.group.machine.table.shares.get(GROUP)
         assert group is not None
@@ -150,7 +150,7 @@ class ShareGroupModel(RuleBasedStateMachine):
         assert all(m.member_epoch == group.epoch for _, m in group.members.items())
 
     @invariant()
-    def nobody_has_what_has_no_state(self) -> None:
+    def only_initialized_partitions_are_assigned(self) -> None:
         if not hasattr(self, "group"):
             return
         group = self.group.machine.table.shares.get(GROUP)

@@ -44,9 +44,9 @@ class Lab(ModernContext):
         )
         caller = self.caller(version=0)
         self.run(self.machine.streams_heartbeats.heartbeat(request, caller, self.now))
-        answer = self.reply_to(caller.token)
-        assert isinstance(answer, StreamsGroupHeartbeatResponse)
-        return answer
+        response = self.reply_to(caller.token)
+        assert isinstance(response, StreamsGroupHeartbeatResponse)
+        return response
 
 
 def lab_with(topics: dict[str, int], *, standby_replicas: int = 0) -> Lab:
@@ -54,8 +54,8 @@ def lab_with(topics: dict[str, int], *, standby_replicas: int = 0) -> Lab:
     return Lab(topics=topics, config=GroupConfig(streams_defaults=settings))
 
 
-def active(answer: StreamsGroupHeartbeatResponse) -> Tasks | None:
-    return None if answer.active_tasks is None else {t.subtopology_id: t.partitions for t in answer.active_tasks}
+def active(response: StreamsGroupHeartbeatResponse) -> Tasks | None:
+    return None if response.active_tasks is None else {t.subtopology_id: t.partitions for t in response.active_tasks}
 
 
 def owned(tasks: Tasks) -> tuple[StreamsGroupHeartbeatRequestTaskIds, ...]:
@@ -115,8 +115,8 @@ def test_a_group_survives_a_coordinator_change() -> None:
     after = lab.restarted()
     assert after.durable() == lab.durable()
     assert after.machine.streams_heartbeats.describe("a") == lab.machine.streams_heartbeats.describe("a")
-    answer = after.beat("m", epoch)
-    assert (answer.error_code, answer.member_epoch, active(answer)) == (ErrorCode.NONE, epoch, None)
+    response = after.beat("m", epoch)
+    assert (response.error_code, response.member_epoch, active(response)) == (ErrorCode.NONE, epoch, None)
 
 
 def test_one_member_can_shut_down_the_whole_application() -> None:

@@ -72,14 +72,14 @@ def repeating(count: int) -> Iterator[tuple[ApiKey, int, Any]]:
 @pytest.mark.parametrize("count", [REPEATS_MAX, REPEATS_MAX + 1, 2000])
 def test_a_resource_is_described_only_a_few_times(wire: Wire, count: int) -> None:
     for api, version, request in repeating(count):
-        assert is_rejected(wire.ask(api, version, request)) == (count > REPEATS_MAX), (api, version)
+        assert is_rejected(wire.request(api, version, request)) == (count > REPEATS_MAX), (api, version)
 
 
 def test_a_long_group_id_is_not_copied_for_thousands_of_offsets(wire: Wire) -> None:
     def commit(count: int) -> Any:
         partitions = (OffsetCommitRequestPartition(partition_index=0, committed_offset=1),) * count
         topic = OffsetCommitRequestTopic(name="t", partitions=partitions)
-        return wire.ask(ApiKey.OFFSET_COMMIT, 2, OffsetCommitRequest(group_id="g" * 30_000, topics=(topic,)))
+        return wire.request(ApiKey.OFFSET_COMMIT, 2, OffsetCommitRequest(group_id="g" * 30_000, topics=(topic,)))
 
     assert not is_rejected(commit(10))
     assert is_rejected(commit(KEY_BYTES_MAX // 30_000 + 1))

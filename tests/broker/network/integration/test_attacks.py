@@ -104,10 +104,10 @@ def test_a_batch_of_invalid_records_gets_a_bounded_response(victim: BrokerProces
     assert len(batch) < 700_000
     with Innocent(victim) as innocent, connect(victim) as sock:
         sock.sendall(produce_frame(batch, topic="compacted"))
-        answer = reply(sock)
-        assert answer is not None
-        assert b"300000 of 300000 records rejected" in answer
-        assert len(answer) < 200_000
+        response = reply(sock)
+        assert response is not None
+        assert b"300000 of 300000 records rejected" in response
+        assert len(response) < 200_000
     assert innocent.worst_s < WORST_S
 
 
@@ -296,7 +296,7 @@ def test_clients_that_never_read_are_eventually_disconnected(victim: BrokerProce
         for reader in readers:
             reader.sendall(frames)
         for reader in readers:
-            assert reader.recv(1), "it has been accepted and answered: the first byte is all that it reads"
+            assert reader.recv(1), "it has been accepted and served: the first byte is all that it reads"
         wait_for_descriptors(victim, before + 5)
     assert innocent.worst_s < WORST_S
     assert innocent.grown_bytes < 48 * MIB
@@ -336,7 +336,7 @@ def test_storms_of_members_with_huge_subscriptions(victim: BrokerProcess) -> Non
     before = open_descriptors(victim)
     with Innocent(victim) as innocent, contextlib.ExitStack() as stack:
         with Wire(victim.port) as wire:
-            wire.ask(ApiKey.FIND_COORDINATOR, 4, FindCoordinatorRequest(coordinator_keys=("storm",)))
+            wire.request(ApiKey.FIND_COORDINATOR, 4, FindCoordinatorRequest(coordinator_keys=("storm",)))
         for _ in range(60):
             stack.enter_context(connect(victim)).sendall(join_frame("storm", metadata_bytes=1 << 20))
         for _ in range(20):

@@ -100,7 +100,7 @@ def test_a_client_that_sends_byte_by_byte_gets_a_response(victim: BrokerProcess)
         assert wire.receive(ApiKey.METADATA, 9).error_code is ErrorCode.NONE
 
 
-@pytest.mark.parametrize(("max_wait_ms", "min_bytes"), [(0, 1), (600_000, 1 << 30)], ids=["answered", "parked"])
+@pytest.mark.parametrize(("max_wait_ms", "min_bytes"), [(0, 1), (600_000, 1 << 30)], ids=["immediate", "parked"])
 def test_endless_requests_whose_responses_are_never_read(
     victim: BrokerProcess, max_wait_ms: int, min_bytes: int
 ) -> None:
@@ -162,7 +162,7 @@ def test_a_half_closed_client_gets_its_responses(victim: BrokerProcess) -> None:
     offset = OffsetCommitRequestPartition(partition_index=0, committed_offset=1)
     topics = (OffsetCommitRequestTopic(name="topic", partitions=(offset,)),)
     with Wire(victim.port) as wire:
-        found = wire.ask(ApiKey.FIND_COORDINATOR, 2, FindCoordinatorRequest(key="half", key_type=0))
+        found = wire.request(ApiKey.FIND_COORDINATOR, 2, FindCoordinatorRequest(key="half", key_type=0))
         assert found.error_code is ErrorCode.NONE
         wire.send(ApiKey.OFFSET_COMMIT, 7, OffsetCommitRequest(group_id="half", topics=topics))
         wire.send(ApiKey.METADATA, 9, MetadataRequest(topics=()))

@@ -26,7 +26,7 @@ NAMED = ApiVersionsRequest(client_software_name="wire", client_software_version=
 
 @pytest.mark.parametrize("version", range(6))
 def test_api_versions_lists_itself_in_every_version(wire: Wire, version: int) -> None:
-    response = wire.ask(ApiKey.API_VERSIONS, version, NAMED)
+    response = wire.request(ApiKey.API_VERSIONS, version, NAMED)
     ranges = {v.api_key: (v.min_version, v.max_version) for v in response.api_keys}
     assert response.error_code is ErrorCode.NONE
     assert ranges[ApiKey.API_VERSIONS] == (0, 5)
@@ -37,13 +37,13 @@ def test_api_versions_lists_itself_in_every_version(wire: Wire, version: int) ->
 def test_an_unsupported_api_versions_request_gets_a_version_0_response(wire: Wire, version: int) -> None:
     wire.send_frame(struct.pack(">hhih", ApiKey.API_VERSIONS, version, 77, -1) + b"\0anything")
     assert wire.receive_frame() == struct.pack(">ihihhh", 77, ErrorCode.UNSUPPORTED_VERSION, 1, 18, 0, 5)
-    assert wire.ask(ApiKey.API_VERSIONS, 0, ApiVersionsRequest()).error_code is ErrorCode.NONE
+    assert wire.request(ApiKey.API_VERSIONS, 0, ApiVersionsRequest()).error_code is ErrorCode.NONE
 
 
 @pytest.mark.parametrize("name", ["", "-x", "x y", "x_"])
 def test_a_bad_software_name_is_an_invalid_request(wire: Wire, name: str) -> None:
     request = ApiVersionsRequest(client_software_name=name, client_software_version="1")
-    assert wire.ask(ApiKey.API_VERSIONS, 3, request).error_code is ErrorCode.INVALID_REQUEST
+    assert wire.request(ApiKey.API_VERSIONS, 3, request).error_code is ErrorCode.INVALID_REQUEST
 
 
 @pytest.mark.parametrize(
@@ -61,7 +61,7 @@ def test_an_unserviceable_request_closes_the_connection(broker: EmbeddedBroker, 
     with pytest.raises(ClosedByBroker):
         wire.receive_frame()
     with Wire(broker.port) as other:
-        assert other.ask(ApiKey.API_VERSIONS, 3, NAMED).error_code is ErrorCode.NONE
+        assert other.request(ApiKey.API_VERSIONS, 3, NAMED).error_code is ErrorCode.NONE
 
 
 @pytest.mark.parametrize("size", [-1, 2**31 - 1])
@@ -79,9 +79,9 @@ def test_pipelined_requests_get_responses_in_order(wire: Wire) -> None:
 
 
 def test_metadata_returns_the_address_that_the_client_connected_to(broker: EmbeddedBroker, wire: Wire) -> None:
-    metadata = wire.ask(ApiKey.METADATA, 9, MetadataRequest(topics=()))
+    metadata = wire.request(ApiKey.METADATA, 9, MetadataRequest(topics=()))
     assert [(b.node_id, b.host, b.port) for b in metadata.brokers] == [(1, "127.0.0.1", broker.port)]
-    cluster = wire.ask(ApiKey.DESCRIBE_CLUSTER, 2, DescribeClusterRequest())
+    cluster = wire.request(ApiKey.DESCRIBE_CLUSTER, 2, DescribeClusterRequest())
     assert [(b.broker_id, b.host, b.port) for b in cluster.brokers] == [(1, "127.0.0.1", broker.port)]
     assert cluster.cluster_id == metadata.cluster_id == broker.ready.cluster_id
 
@@ -89,20 +89,20 @@ def test_metadata_returns_the_address_that_the_client_connected_to(broker: Embed
 def test_metadata_returns_the_advertised_address(data_dir: Path) -> None:
     settings = {"advertised.listeners": "PLAINTEXT://broker.example:4242"}
     with EmbeddedBroker(data_dir, settings=settings) as broker, Wire(broker.port) as wire:
-        metadata = wire.ask(ApiKey.METADATA, 9, MetadataRequest(topics=()))
+        metadata = wire.request(ApiKey.METADATA, 9, MetadataRequest(topics=()))
         assert [(b.host, b.port) for b in metadata.brokers] == [("broker.example", 4242)]
 
 
 def test_an_advertised_address_may_omit_parts_that_clients_know(data_dir: Path) -> None:
     settings = {"advertised.listeners": "PLAINTEXT://:0"}
     with EmbeddedBroker(data_dir, settings=settings) as broker, Wire(broker.port) as wire:
-        metadata = wire.ask(ApiKey.METADATA, 9, MetadataRequest(topics=()))
+        metadata = wire.request(ApiKey.METADATA, 9, MetadataRequest(topics=()))
         assert [(b.host, b.port) for b in metadata.brokers] == [("127.0.0.1", broker.port)]
 
 
 def test_a_topic_that_was_never_created_is_unknown(wire: Wire) -> None:
     request = MetadataRequest(topics=(MetadataRequestTopic(name="nobody"),), allow_auto_topic_creation=False)
-    (topic,) = wire.ask(ApiKey.METADATA, 12, request).topics
+    (topic,) = wire.request(ApiKey.METADATA, 12, request).topics
     assert (topic.error_code, topic.name) == (ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, "nobody")
 
 
@@ -118,15 +118,15 @@ def test_a_directory_keeps_its_identity(data_dir: Path) -> None:
 
 def test_metadata_returns_the_rack(data_dir: Path) -> None:
     with EmbeddedBroker(data_dir, settings={"broker.rack": "r1"}) as broker, Wire(broker.port) as wire:
-        assert [b.rack for b in wire.ask(ApiKey.METADATA, 12, MetadataRequest()).brokers] == ["r1"]
-        assert [b.rack for b in wire.ask(ApiKey.DESCRIBE_CLUSTER, 1, DescribeClusterRequest()).brokers] == ["r1"]
+        assert [b.rack for b in wire.request(ApiKey.METADATA, 12, MetadataRequest()).brokers] == ["r1"]
+        assert [b.rack for b in wire.request(ApiKey.DESCRIBE_CLUSTER, 1, DescribeClusterRequest()).brokers] == ["r1"]
     with EmbeddedBroker(data_dir) as broker, Wire(broker.port) as wire:
-        assert [b.rack for b in wire.ask(ApiKey.METADATA, 12, MetadataRequest()).brokers] == [None]
+        assert [b.rack for b in wire.request(ApiKey.METADATA, 12, MetadataRequest()).brokers] == [None]
 
 
 def test_idle_connections_are_closed(data_dir: Path) -> None:
     with EmbeddedBroker(data_dir, settings={"connections.max.idle.ms": "500"}) as broker, Wire(broker.port) as wire:
-        assert wire.ask(ApiKey.API_VERSIONS, 3, NAMED).error_code is ErrorCode.NONE
+        assert wire.request(ApiKey.API_VERSIONS, 3, NAMED).error_code is ErrorCode.NONE
         with pytest.raises(ClosedByBroker):
             wire.receive_frame()
 
@@ -134,7 +134,7 @@ def test_idle_connections_are_closed(data_dir: Path) -> None:
 def test_an_address_with_too_many_connections_is_rejected(data_dir: Path) -> None:
     with EmbeddedBroker(data_dir, settings={"max.connections.per.ip": "1"}) as broker:
         with Wire(broker.port) as first:
-            first.ask(ApiKey.API_VERSIONS, 3, NAMED)
+            first.request(ApiKey.API_VERSIONS, 3, NAMED)
             with Wire(broker.port) as second, pytest.raises(ClosedByBroker):
                 second.receive_frame()
 
@@ -142,7 +142,7 @@ def test_an_address_with_too_many_connections_is_rejected(data_dir: Path) -> Non
 def test_accepting_stops_at_the_limit_and_resumes_below_it(data_dir: Path) -> None:
     with EmbeddedBroker(data_dir, settings={"max.connections": "1"}) as broker:
         first, second = Wire(broker.port), Wire(broker.port)
-        first.ask(ApiKey.API_VERSIONS, 3, NAMED)
+        first.request(ApiKey.API_VERSIONS, 3, NAMED)
         second.send(ApiKey.API_VERSIONS, 3, NAMED)
         first.close()
         assert second.receive(ApiKey.API_VERSIONS, 3).error_code is ErrorCode.NONE
@@ -163,7 +163,7 @@ def test_http_endpoints_report_health_and_metrics(data_dir: Path) -> None:
         assert broker.ready.http is not None
         port = broker.ready.http.port
         with Wire(broker.port) as wire:
-            wire.ask(ApiKey.API_VERSIONS, 3, NAMED)
+            wire.request(ApiKey.API_VERSIONS, 3, NAMED)
         assert page(port, "/livez") == (200, "ok\n")
         assert page(port, "/readyz") == (200, "ok\n")
         assert page(port, "/nothing")[0] == 404
@@ -197,7 +197,7 @@ def test_metrics_report_an_offline_data_directory(tmp_path: Path) -> None:
 
 def test_sigterm_stops_cleanly_with_clients_connected(data_dir: Path) -> None:
     with BrokerProcess(data_dir) as broker, Wire(broker.port) as wire:
-        wire.ask(ApiKey.API_VERSIONS, 3, NAMED)
+        wire.request(ApiKey.API_VERSIONS, 3, NAMED)
         assert broker.terminate() == 0
         with pytest.raises(ClosedByBroker):
             wire.receive_frame()

@@ -57,7 +57,7 @@ def send_half_a_frame(sock: socket.socket) -> None:
     sock.sendall(struct.pack(">ihhi", 1000, ApiKey.PRODUCE, 9, 1) + bytes(500))
 
 
-def take_no_answers(sock: socket.socket) -> None:
+def read_no_responses(sock: socket.socket) -> None:
     sock.shutdown(socket.SHUT_RD)
 
 
@@ -65,7 +65,12 @@ def stay_silent(sock: socket.socket) -> None:
     """Keep the connection open without sending anything."""
 
 
-IDLERS: Final[Sequence[Callable[[socket.socket], None]]] = (say_hello, send_half_a_frame, take_no_answers, stay_silent)
+IDLERS: Final[Sequence[Callable[[socket.socket], None]]] = (
+    say_hello,
+    send_half_a_frame,
+    read_no_responses,
+    stay_silent,
+)
 
 
 def fetch(topic: str) -> Callable[[Wire, int], None]:
@@ -88,13 +93,13 @@ def heartbeat(group_id: str) -> Callable[[Wire, int], None]:
         joined = join(wire, group_id) if number == 0 else joined
         member_id, generation = joined
         request = HeartbeatRequest(group_id=group_id, generation_id=generation, member_id=member_id)
-        assert wire.ask(ApiKey.HEARTBEAT, 4, request).error_code is ErrorCode.NONE
+        assert wire.request(ApiKey.HEARTBEAT, 4, request).error_code is ErrorCode.NONE
 
     return act
 
 
 def join(wire: Wire, group_id: str) -> tuple[str, int]:
-    wire.ask(ApiKey.FIND_COORDINATOR, 4, FindCoordinatorRequest(coordinator_keys=(group_id,)))
+    wire.request(ApiKey.FIND_COORDINATOR, 4, FindCoordinatorRequest(coordinator_keys=(group_id,)))
     request = JoinGroupRequest(
         group_id=group_id,
         session_timeout_ms=6000,
@@ -102,7 +107,7 @@ def join(wire: Wire, group_id: str) -> tuple[str, int]:
         protocol_type="consumer",
         protocols=(JoinGroupRequestProtocol(name="range", metadata=b""),),
     )
-    joined = wire.ask(ApiKey.JOIN_GROUP, 3, request)  # a version that does not require a member id first
+    joined = wire.request(ApiKey.JOIN_GROUP, 3, request)  # a version that does not require a member id first
     assert joined.error_code is ErrorCode.NONE
     sync = SyncGroupRequest(
         group_id=group_id,
@@ -110,7 +115,7 @@ def join(wire: Wire, group_id: str) -> tuple[str, int]:
         member_id=joined.member_id,
         assignments=(SyncGroupRequestAssignment(member_id=joined.member_id, assignment=b""),),
     )
-    assert wire.ask(ApiKey.SYNC_GROUP, 3, sync).error_code is ErrorCode.NONE
+    assert wire.request(ApiKey.SYNC_GROUP, 3, sync).error_code is ErrorCode.NONE
     return joined.member_id, joined.generation_id
 
 

@@ -166,7 +166,7 @@ def test_partitions_in_one_response_keep_their_bytes_separate(tmp_path: Path) ->
             )
             for topic, count in topics.items()
         )
-        response = lab.ask(ApiKey.FETCH, 11, FetchRequest(max_wait_ms=0, max_bytes=64 * MIB, topics=wanted))
+        response = lab.request(ApiKey.FETCH, 11, FetchRequest(max_wait_ms=0, max_bytes=64 * MIB, topics=wanted))
         values = [
             [value for b in decode_batches(partition.records or b"") for _, _, _, value, _ in b.records]
             for topic in response.responses
@@ -226,7 +226,7 @@ def test_reading_pauses_for_a_client_that_reads_no_responses(lab: NativeLab) -> 
             idle += 1
         lab.turn()
     assert idle == 20, "the client can send no more"
-    assert not lab.wait(0.05), "nothing to do until it takes answers"
+    assert not lab.wait(0.05), "nothing to do until it reads responses"
     assert lab.plane.metrics()["fetch"]["requests"] < 10
 
 
@@ -275,9 +275,9 @@ def test_a_half_closed_client_gets_its_pending_response(lab: NativeLab) -> None:
     assert lab.wait()
     assert lab.poll() == (False, [])
     assert not lab.wait(0.02), "and is not looked at again and again"
-    lab.plane.reply(lab.session_id, request_id, b"answer")
+    lab.plane.reply(lab.session_id, request_id, b"result")
     assert lab.poll() == (True, [])
-    assert lab.client.recv(100) == b"\0\0\0\6answer"
+    assert lab.client.recv(100) == b"\0\0\0\6result"
 
 
 def test_records_sent_with_acks_0_just_before_the_client_left_are_kept(lab: NativeLab) -> None:
@@ -400,7 +400,7 @@ def test_clients_that_send_continuously_starve_no_other(lab: NativeLab) -> None:
             sender.sendall(fetch(0, max_wait_ms=0) * 1000)
         client.sendall(METADATA)
         polls = 1
-        while session_id not in [asking for asking, _ in step(lab)[2]]:
+        while session_id not in [requesting for requesting, _ in step(lab)[2]]:
             polls += 1
         assert polls <= 13, "each poll serves at least one who waits"
         assert lab.plane.metrics()["fetch"]["requests"] < 12 * 1000, "they still have more"

@@ -14,7 +14,7 @@ import pytest
 
 from ottla.errors import ErrorCode
 from ottla.testing.broker import BrokerProcess
-from tests.kit.innocent import forget_peak, memory_bytes
+from tests.kit.innocent import memory_bytes, reset_peak
 from tests.kit.waiting import wait_until
 from tests.kit.wire import Wire
 
@@ -71,7 +71,7 @@ def is_closed(sender: socket.socket) -> bool:
 
 def test_partial_requests_take_bounded_memory_and_others_are_served(limited: BrokerProcess) -> None:
     before_bytes = memory_bytes(limited)
-    forget_peak(limited)
+    reset_peak(limited)
     with stalled(limited, count=16, announced_bytes=16 * MIB, sent_bytes=15 * MIB):
         assert memory_bytes(limited, "VmHWM") - before_bytes < 64 * MIB  # 240 MiB without the limit
         produce(limited, 100, times=20)
@@ -104,7 +104,7 @@ def test_the_default_limit_bounds_partial_requests(data_dir: Path) -> None:
         with Wire(broker.port) as wire:
             wire.create("topic")
         before_bytes = memory_bytes(broker)
-        forget_peak(broker)
+        reset_peak(broker)
         with stalled(broker, count=60, announced_bytes=16 * MIB, sent_bytes=15 * MIB):
             assert 200 * MIB < memory_bytes(broker, "VmHWM") - before_bytes < 450 * MIB  # 900 MiB without the limit
             produce(broker, 100, times=20)

@@ -77,12 +77,12 @@ def test_a_record_wakes_the_quiet_sessions_of_all_threads(broker: EmbeddedBroker
     with connections(broker.port, 2 * THREADS) as wires:
         producers, consumers = wires[:THREADS], wires[THREADS:]
         producers[0].create_with("woken")
-        ids = [it.ask(ApiKey.FETCH, 12, fetch_request("woken", 0, (0, 0), 0)).session_id for it in consumers]
+        ids = [it.request(ApiKey.FETCH, 12, fetch_request("woken", 0, (0, 0), 0)).session_id for it in consumers]
         for offset, producer in enumerate(producers):
             for consumer, session_id in zip(consumers, ids, strict=True):
                 for epoch in range(4 * offset + 1, 4 * offset + 4):
                     request = fetch_request("woken", offset, (session_id, epoch), 0)
-                    assert offsets(consumer.ask(ApiKey.FETCH, 12, request)) == []
+                    assert offsets(consumer.request(ApiKey.FETCH, 12, request)) == []
                 consumer.send(ApiKey.FETCH, 12, fetch_request("woken", None, (session_id, 4 * offset + 4), FOREVER_MS))
             assert consumers[-1].is_silent(wait_s=0.05)
             assert producer.produce("woken", b"x").base_offset == offset
@@ -103,7 +103,7 @@ def test_concurrent_producers_and_consumers_that_change_connections_miss_nothing
         session_id = epoch = 0
         while len(seen) < count * producers:
             request = fetch_request("busy", len(seen), (session_id, epoch), FOREVER_MS)
-            response = wires[epoch // 2 % len(wires)].ask(ApiKey.FETCH, 12, request)
+            response = wires[epoch // 2 % len(wires)].request(ApiKey.FETCH, 12, request)
             seen += offsets(response)
             session_id, epoch = response.session_id, epoch + 1
         return seen
@@ -132,21 +132,21 @@ def test_a_quota_counts_the_bytes_of_all_threads(broker: EmbeddedBroker, wire: W
         entity=(EntityData(entity_type="client-id", entity_name="limited"),),
         ops=(OpData(key="producer_byte_rate", value=10_000.0),),
     )
-    altered = wire.ask(ApiKey.ALTER_CLIENT_QUOTAS, 1, AlterClientQuotasRequest(entries=(quota,)))
+    altered = wire.request(ApiKey.ALTER_CLIENT_QUOTAS, 1, AlterClientQuotasRequest(entries=(quota,)))
     assert altered.entries[0].error_code is ErrorCode.NONE
     # The quota allows 100 000 bytes in its ten windows: more than one connection sends, and less than all four.
     batch = build_batch([(None, bytes(30_000), 1_700_000_000_000, ())])
     data = TopicProduceData(name="limited", partition_data=(PartitionProduceData(index=0, records=batch),))
     request = ProduceRequest(acks=1, timeout_ms=10_000, topic_data=(data,))
     with connections(broker.port) as wires:
-        waits_ms = [it.ask(ApiKey.PRODUCE, 9, request, client_id="limited").throttle_time_ms for it in wires]
+        waits_ms = [it.request(ApiKey.PRODUCE, 9, request, client_id="limited").throttle_time_ms for it in wires]
     assert [wait_ms > 0 for wait_ms in waits_ms] == [False, False, False, True]
 
 
 def test_the_connection_limit_counts_the_connections_of_all_threads() -> None:
     def is_served(wire: Wire) -> bool:
         try:
-            wire.ask(ApiKey.API_VERSIONS, 0, ApiVersionsRequest())
+            wire.request(ApiKey.API_VERSIONS, 0, ApiVersionsRequest())
         except ClosedByBroker:
             return False
         return True

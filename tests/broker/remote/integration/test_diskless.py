@@ -125,7 +125,7 @@ def test_a_scan_of_any_source_rejects_a_partition_that_does_not_exist(tmp_path: 
                 ottla.scan(source, servers=broker.bootstrap_servers, partitions=[0, 99]).to_arrow()
 
 
-def test_only_a_topic_that_asks_to_be_diskless_may_name_more_replicas_than_brokers(tmp_path: Path) -> None:
+def test_only_a_topic_that_is_explicitly_diskless_may_name_more_replicas_than_brokers(tmp_path: Path) -> None:
     with ottla.embedded(settings=bucket_settings(tmp_path, ottla_topic_storage_default="diskless")) as cluster:
         topics = cluster.admin.topics
         with pytest.raises(KafkaError, match="needs as many brokers"):

@@ -37,7 +37,9 @@ def ottla(*words: str | Path) -> str:
 
 def register(url: str, subject: str, *fields: str) -> int:
     schema = {"type": "record", "name": "R", "fields": [{"name": name, "type": "int"} for name in fields]}
-    status, _, response = Rest(url, Path()).ask("POST", f"/subjects/{subject}/versions", {"schema": json.dumps(schema)})
+    status, _, response = Rest(url, Path()).request(
+        "POST", f"/subjects/{subject}/versions", {"schema": json.dumps(schema)}
+    )
     assert status == 200, response
     return int(response["id"])
 
@@ -80,7 +82,7 @@ def test_a_schema_id_is_not_issued_twice(tmp_path: Path, is_lost: bool) -> None:
         restore(settings["ottla.remote.storage.url"], tmp_path / "new", at_ms=at_ms if is_lost else None)
         stack.enter_context(BrokerProcess(tmp_path / "new", port=old.port, settings={} if is_lost else settings))
         restarted = stack.enter_context(serving("registry", "-b", servers))
-        statuses = [Rest(url, Path()).ask("GET", f"/schemas/ids/{last_id}")[0] for url in (running, restarted)]
+        statuses = [Rest(url, Path()).request("GET", f"/schemas/ids/{last_id}")[0] for url in (running, restarted)]
         assert statuses == [200, 404 if is_lost else 200]
         if is_lost:
             with pytest.raises(AssertionError, match="truncated or restored"):
@@ -140,7 +142,7 @@ def test_applications_continue_after_a_restore(tmp_path: Path) -> None:
             write_lines(source, 0, 100)
             make_source(worker, source, "lines")
             config = {"connector.class": FILE + "SinkConnector", "file": str(sink), "topics": "lines"}
-            assert worker.rest.ask("PUT", "/connectors/copy/config", config)[0] == 201
+            assert worker.rest.request("PUT", "/connectors/copy/config", config)[0] == 201
             first_id = register(registry, "payments.v1-value", "account", "cents")
             with Producer(servers) as producer:
                 producer.send("payments.v1", b"\0" + first_id.to_bytes(4) + b"\x0e\xc4\x13")
@@ -152,7 +154,7 @@ def test_applications_continue_after_a_restore(tmp_path: Path) -> None:
             )
             position = {"position": source.stat().st_size}
             wait_until(
-                lambda: worker.rest.ask("GET", "/connectors/lines/offsets")[2]["offsets"][0]["offset"] == position
+                lambda: worker.rest.request("GET", "/connectors/lines/offsets")[2]["offsets"][0]["offset"] == position
             )
             old.kill()
             streams.kill()

@@ -75,9 +75,9 @@ def files_of(directory: Path) -> dict[Path, int]:
 def end_of_epoch(port: int, topic: str, epoch: int) -> int:
     wanted = OffsetForLeaderTopic(topic=topic, partitions=(OffsetForLeaderPartition(partition=0, leader_epoch=epoch),))
     with Wire(port) as wire:
-        ask = partial(wire.ask, ApiKey.OFFSET_FOR_LEADER_EPOCH, 4, OffsetForLeaderEpochRequest(topics=(wanted,)))
-        wait_until(lambda: not ask().topics[0].partitions[0].error_code)
-        return int(ask().topics[0].partitions[0].end_offset)
+        send = partial(wire.request, ApiKey.OFFSET_FOR_LEADER_EPOCH, 4, OffsetForLeaderEpochRequest(topics=(wanted,)))
+        wait_until(lambda: not send().topics[0].partitions[0].error_code)
+        return int(send().topics[0].partitions[0].end_offset)
 
 
 @pytest.mark.parametrize("configs", [DISKLESS, TIERED | {"segment.ms": "1"}], ids=["diskless", "tiered"])
@@ -286,7 +286,7 @@ def test_a_copied_directory_issues_no_producer_id_again(tmp_path: Path, is_migra
     def producer_id(directory: Path) -> int:
         with ottla.embedded(directory) as broker, Wire(broker.port) as wire:
             request = InitProducerIdRequest(transactional_id=None, transaction_timeout_ms=1)
-            return int(wire.ask(ApiKey.INIT_PRODUCER_ID, 4, request).producer_id)
+            return int(wire.request(ApiKey.INIT_PRODUCER_ID, 4, request).producer_id)
 
     producer_id(tmp_path / "original")
     shutil.copytree(tmp_path / "original", tmp_path / "copy")

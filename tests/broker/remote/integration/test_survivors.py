@@ -110,12 +110,12 @@ def test_old_controllers_do_not_take_the_restored_one_back(tmp_path: Path) -> No
 def test_a_controller_stays_on_the_side_of_a_restore_that_filled_its_log(tmp_path: Path) -> None:
     old, empty = Fork(tmp_path, lambda: True), Fork(tmp_path, lambda: False)
     assert not old.join(7)
-    assert "this controller is from before" in (old.refusal(1, 7) or "")
-    assert [old.refusal(1, 0), old.refusal(1, None), empty.refusal(1, 0)] == [None] * 3
+    assert "this controller is from before" in (old.rejection(1, 7) or "")
+    assert [old.rejection(1, 0), old.rejection(1, None), empty.rejection(1, 0)] == [None] * 3
     assert [empty.join(each) for each in (None, 0, 7, 8)] == [False, False, True, False]
     restarted = Fork(tmp_path, lambda: True)
-    assert restarted.refusal(1, 7) is None
-    assert "node 1 is from before" in (restarted.refusal(1, 0) or "")
+    assert restarted.rejection(1, 7) is None
+    assert "node 1 is from before" in (restarted.rejection(1, 0) or "")
 
 
 def restored_with_lost_tail(directory: Path) -> dict[str, str]:
@@ -208,7 +208,7 @@ def test_a_streams_group_with_members_is_restored(tmp_path: Path) -> None:
     with ottla.embedded(settings=settings) as old, Wire(old.port) as wire:
         produce(old.bootstrap_servers, old.create_topic("orders"), numbered(5))
         old.admin.groups.set_offsets("app", {ORDERS: OffsetAndMetadata(5)})
-        wait_until(lambda: not wire.ask(ApiKey.STREAMS_GROUP_HEARTBEAT, 0, join).error_code)
+        wait_until(lambda: not wire.request(ApiKey.STREAMS_GROUP_HEARTBEAT, 0, join).error_code)
         old.stop()
     restore(settings["ottla.remote.storage.url"], tmp_path / "new")
     with ottla.embedded(tmp_path / "new", settings=settings) as new:

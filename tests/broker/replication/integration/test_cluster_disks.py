@@ -13,7 +13,7 @@ from tests.kit.operating import PATIENT, create, partition, wait_formed, wait_in
 from tests.kit.preload import preload
 from tests.kit.waiting import wait_until
 
-FORGETFUL_DISK = r"""
+LOSSY_DISK = r"""
 #define _GNU_SOURCE
 #include <errno.h>
 #include <stdio.h>
@@ -37,7 +37,7 @@ int fdatasync(int descriptor) {
 
 @pytest.mark.slow
 def test_a_leader_that_lost_a_segment_fetches_it_again(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    preload(FORGETFUL_DISK, tmp_path, monkeypatch)
+    preload(LOSSY_DISK, tmp_path, monkeypatch)
     monkeypatch.setenv("FORGETS", f"node-1/t-0/{0:020}.log")
     values = [bytes([number]) * 100_000 for number in range(11)]
     with LocalCluster(tmp_path, brokers=3, settings=PATIENT) as cluster:

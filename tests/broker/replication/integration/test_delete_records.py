@@ -45,5 +45,5 @@ def test_a_former_leader_does_not_confirm_a_deletion(monkeypatch: pytest.MonkeyP
         monkeypatch.setattr(LogApi, "_checkpoint", lose_leadership)
         topic = DeleteRecordsTopic(name="t", partitions=(DeleteRecordsPartition(partition_index=0, offset=2),))
         with Wire(leader.port) as wire:
-            response = wire.ask(ApiKey.DELETE_RECORDS, 2, DeleteRecordsRequest(topics=(topic,), timeout_ms=30_000))
+            response = wire.request(ApiKey.DELETE_RECORDS, 2, DeleteRecordsRequest(topics=(topic,), timeout_ms=30_000))
     assert response.topics[0].partitions[0].error_code is ErrorCode.NOT_LEADER_OR_FOLLOWER

@@ -151,15 +151,15 @@ def test_metadata_waits_for_the_next_leader_and_shows_librdkafka_the_dead_one(tm
         create(one, TOPIC, [2, 1], [b"a"])
         with Wire(one.port) as wire:
             software = ApiVersionsRequest(client_software_name="librdkafka", client_software_version="2.16.0")
-            wire.ask(ApiKey.API_VERSIONS, 3, software)
+            wire.request(ApiKey.API_VERSIONS, 3, software)
             began_s = time.monotonic()
             two.send_signal(signal.SIGSTOP)
             wire.send(ApiKey.METADATA, 9, MetadataRequest(topics=(MetadataRequestTopic(name=TOPIC),)))
             two.kill()
             response = wire.receive(ApiKey.METADATA, 9)
             waited_s = time.monotonic() - began_s
-            wire.ask(ApiKey.API_VERSIONS, 3, replace(software, client_software_version="2.8.0"))
-            older = wire.ask(ApiKey.METADATA, 9, MetadataRequest(topics=(MetadataRequestTopic(name=TOPIC),)))
+            wire.request(ApiKey.API_VERSIONS, 3, replace(software, client_software_version="2.8.0"))
+            older = wire.request(ApiKey.METADATA, 9, MetadataRequest(topics=(MetadataRequestTopic(name=TOPIC),)))
         assert len(older.brokers) == 1 or waited_s >= HOLD_S
         assert response.topics[0].partitions[0].leader_id == 1 or waited_s >= HOLD_S
         assert len(response.brokers) == 2 or waited_s >= LISTED_S

@@ -35,7 +35,7 @@ BASE_EPOCH = SOURCE_EPOCH + 2**20
 
 def epochs(copy: Copy) -> list[int]:
     request = MetadataRequest(topics=(MetadataRequestTopic(name=copy.name),))
-    (topic,) = copy.wire.ask(ApiKey.METADATA, 12, request).topics
+    (topic,) = copy.wire.request(ApiKey.METADATA, 12, request).topics
     assert topic.topic_id == copy.topic_id
     return [partition.leader_epoch for partition in topic.partitions]
 
@@ -43,7 +43,7 @@ def epochs(copy: Copy) -> list[int]:
 def epoch_end(copy: Copy, epoch: int) -> tuple[int, int]:
     wanted = OffsetForLeaderPartition(partition=0, current_leader_epoch=-1, leader_epoch=epoch)
     request = OffsetForLeaderEpochRequest(topics=(OffsetForLeaderTopic(topic=copy.name, partitions=(wanted,)),))
-    found = copy.wire.ask(ApiKey.OFFSET_FOR_LEADER_EPOCH, 4, request).topics[0].partitions[0]
+    found = copy.wire.request(ApiKey.OFFSET_FOR_LEADER_EPOCH, 4, request).topics[0].partitions[0]
     return found.leader_epoch, found.end_offset
 
 
@@ -103,7 +103,7 @@ def test_only_promotion_makes_a_copy_writable(broker: EmbeddedBroker, wire: Wire
     assert TransactionalProducer(wire, "t").init().produce(copy.name, b"x") is ErrorCode.POLICY_VIOLATION
     topics = (WritableTxnMarkerTopic(name=copy.name, partition_indexes=(0,)),)
     markers = WriteTxnMarkersRequest(markers=(WritableTxnMarker(producer_id=1, topics=topics),))
-    assert not wire.ask(ApiKey.WRITE_TXN_MARKERS, 1, markers).markers[0].topics[0].partitions[0].error_code
+    assert not wire.request(ApiKey.WRITE_TXN_MARKERS, 1, markers).markers[0].topics[0].partitions[0].error_code
     with pytest.raises(KafkaError, match="POLICY_VIOLATION"):
         admin.topics.delete_records({at: 1})
     with pytest.raises(KafkaError, match="read-only"):
@@ -112,7 +112,7 @@ def test_only_promotion_makes_a_copy_writable(broker: EmbeddedBroker, wire: Wire
         admin.configs.alter(ResourceType.TOPIC, copy.name, {"ottla.mirror.promoted.epoch": "1"})
     admin.configs.alter(ResourceType.TOPIC, copy.name, {"ottla.mirror.base.epoch": None, "retention.ms": "5"})
     cleared = AlterConfigsRequest(resources=(AlterConfigsResource(resource_type=2, resource_name=copy.name),))
-    assert not wire.ask(ApiKey.ALTER_CONFIGS, 2, cleared).responses[0].error_code
+    assert not wire.request(ApiKey.ALTER_CONFIGS, 2, cleared).responses[0].error_code
     assert not [entry for entry in admin.configs.describe(ResourceType.TOPIC, copy.name) if "mirror" in entry.name]
     assert copy.promote(Copy(wire)).error_code is ErrorCode.OPERATION_NOT_ATTEMPTED
     assert wire.produce(copy.name, b"x").error_code is ErrorCode.POLICY_VIOLATION
@@ -131,7 +131,7 @@ def test_an_epoch_of_the_source_ends_at_the_promotion_offset(wire: Wire) -> None
     def diverges_at(offset: int) -> int:
         wanted = FetchPartition(partition=0, fetch_offset=offset, last_fetched_epoch=3, partition_max_bytes=1)
         request = FetchRequest(topics=(FetchTopic(topic=copy.name, partitions=(wanted,)),))
-        return int(wire.ask(ApiKey.FETCH, 12, request).responses[0].partitions[0].diverging_epoch.end_offset)
+        return int(wire.request(ApiKey.FETCH, 12, request).responses[0].partitions[0].diverging_epoch.end_offset)
 
     copy = Copy(wire).create()
     copy.append(0, 10, batch_at(0, 8))
@@ -161,7 +161,7 @@ def test_creation_is_idempotent_and_adopts_no_other_topic(wire: Wire) -> None:
 
 def test_producer_ids_move_away_from_the_sources(wire: Wire) -> None:
     def producer_id() -> int:
-        return int(wire.ask(ApiKey.INIT_PRODUCER_ID, 4, InitProducerIdRequest(transactional_id=None)).producer_id)
+        return int(wire.request(ApiKey.INIT_PRODUCER_ID, 4, InitProducerIdRequest(transactional_id=None)).producer_id)
 
     before, cluster_id = producer_id(), uuid.uuid4().hex
     Copy(wire).create(cluster_id=cluster_id)

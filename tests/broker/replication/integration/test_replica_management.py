@@ -23,7 +23,7 @@ from ottla.client._admin.configs import ResourceType
 from ottla.client.sync import Admin, Producer
 from ottla.errors import ErrorCode
 from ottla.testing.cluster import LocalCluster
-from tests.kit.broken_disk import break_disk, mend_disk
+from tests.kit.broken_disk import break_disk, repair_disk
 from tests.kit.operating import (
     PATIENT,
     controller_port,
@@ -87,8 +87,10 @@ def test_a_consumer_is_sent_to_the_replica_in_its_rack(cluster: LocalCluster) ->
     create(cluster.nodes[1], "near", [1, 2], [b"a"])
     topics = (FetchTopic(topic="near", partitions=(FetchPartition(partition_max_bytes=1000),)),)
     with Wire(cluster.nodes[1].port) as wire:
-        answers = [wire.ask(ApiKey.FETCH, 12, FetchRequest(topics=topics, rack_id=f"rack-{n}")) for n in (1, 2, 3)]
-    assert [answer.responses[0].partitions[0].preferred_read_replica for answer in answers] == [-1, 2, -1]
+        responses = [
+            wire.request(ApiKey.FETCH, 12, FetchRequest(topics=topics, rack_id=f"rack-{n}")) for n in (1, 2, 3)
+        ]
+    assert [response.responses[0].partitions[0].preferred_read_replica for response in responses] == [-1, 2, -1]
     wait_values(cluster.nodes[2], "near", [b"a"])
 
 
@@ -131,9 +133,9 @@ def test_every_listener_serves_the_admin_apis_in_every_version(cluster: LocalClu
             with Wire(port) as wire:
                 for api, request, expected in cases:
                     for version in range(API_VERSIONS[api][0], API_VERSIONS[api][1] + 1):
-                        assert expected in repr(wire.ask(api, version, request)), (api, version)
+                        assert expected in repr(wire.request(api, version, request)), (api, version)
                 for version in range(endpoint_type - 1, 3):
-                    found = wire.ask(
+                    found = wire.request(
                         ApiKey.DESCRIBE_CLUSTER, version, DescribeClusterRequest(endpoint_type=endpoint_type)
                     )
                     assert port in {broker.port for broker in found.brokers}
@@ -147,7 +149,7 @@ def test_a_leader_whose_log_fails_transfers_leadership_and_returns(cluster: Loca
     with Producer(cluster.bootstrap_servers) as producer:
         producer.send_and_wait("failing", values[1])  # this record needs a new segment file
     wait_in_sync(two, "failing", [2])
-    mend_disk(one.data_dir / "failing-0")
+    repair_disk(one.data_dir / "failing-0")
     wait_values(one, "failing", values)
     wait_until(lambda: partition(one, "failing").leader_id == 1)
 

@@ -104,7 +104,7 @@ class Broker:
         assert all(epoch == 10 + node_id for node_id, epoch in isr)
         return [node_id for node_id, _ in isr]
 
-    def _ask(self, api: ApiKey, version: int, message: object) -> Any:
+    def _request(self, api: ApiKey, version: int, message: object) -> Any:
         with socket.create_connection(("127.0.0.1", self.port), timeout=SECONDS_MAX) as client:
             client.sendall(framed(encode_request_frame(api, version, message, correlation_id=1)))
             with client.makefile("rb") as stream:
@@ -114,14 +114,16 @@ class Broker:
         records = build_batch([(None, value, wall_ms(), []) for value in values])
         data = TopicProduceData(name=TOPIC, partition_data=(PartitionProduceData(index=0, records=records),))
         request = ProduceRequest(acks=acks, timeout_ms=60_000, topic_data=(data,))
-        answer: PartitionProduceResponse = self._ask(ApiKey.PRODUCE, 8, request).responses[0].partition_responses[0]
-        return answer
+        response: PartitionProduceResponse = (
+            self._request(ApiKey.PRODUCE, 8, request).responses[0].partition_responses[0]
+        )
+        return response
 
     def fetch(self, offset: int) -> PartitionData:
         wanted = FetchPartition(partition=0, fetch_offset=offset, partition_max_bytes=1 << 20)
         topic = FetchTopic(topic=TOPIC, partitions=(wanted,))
-        answer = self._ask(ApiKey.FETCH, 11, FetchRequest(max_wait_ms=100, min_bytes=1, topics=(topic,)))
-        data: PartitionData = answer.responses[0].partitions[0]
+        response = self._request(ApiKey.FETCH, 11, FetchRequest(max_wait_ms=100, min_bytes=1, topics=(topic,)))
+        data: PartitionData = response.responses[0].partitions[0]
         return data
 
     def fetch_as(self, node_id: int, broker_epoch: int, offset: int, *, log_start_offset: int = -1) -> PartitionData:
@@ -130,7 +132,7 @@ class Broker:
         )
         follower = ReplicaState(replica_id=node_id, replica_epoch=broker_epoch)
         request = FetchRequest(replica_state=follower, topics=(FetchTopic(topic_id=TOPIC_ID, partitions=(wanted,)),))
-        data: PartitionData = self._ask(ApiKey.FETCH, 15, request).responses[0].partitions[0]
+        data: PartitionData = self._request(ApiKey.FETCH, 15, request).responses[0].partitions[0]
         return data
 
     def read(self) -> list[bytes]:

@@ -87,8 +87,10 @@ def test_idle_logins_do_not_lock_a_node_out_of_a_controller(node: dict[str, tupl
         assert idle[0].socket.recv(1) == b""
         assert is_served(other)
         for node_id, each in enumerate((broker, stack.enter_context(logged_in(node["CONTROLLER"], "node"))), 7):
-            each.send_frame(request_frame(messages.HELLO, 1, encode_value(messages.Hello(node_id=node_id, asks_for=1))))
-            assert decode_value(messages.Welcome, each.receive_frame()[4:]).refusal is None
+            each.send_frame(
+                request_frame(messages.HELLO, 1, encode_value(messages.Hello(node_id=node_id, expected_node_id=1)))
+            )
+            assert decode_value(messages.Welcome, each.receive_frame()[4:]).rejection is None
 
 
 def test_clients_at_the_limit_do_not_lock_a_follower_out(node: dict[str, tuple[str, int]]) -> None:

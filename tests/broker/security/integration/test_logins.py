@@ -79,8 +79,8 @@ def broker(tmp_path_factory: pytest.TempPathFactory) -> Iterator[EmbeddedBroker]
                     name="carol", mechanism=number, iterations=4096, salt=b"salt of twelve", salted_password=salted
                 )
                 request = AlterUserScramCredentialsRequest(upsertions=(new,))
-                answer = admin.call(ApiKey.ALTER_USER_SCRAM_CREDENTIALS, 0, request)
-                assert answer.results[0].error_code is ErrorCode.NONE, answer
+                response = admin.call(ApiKey.ALTER_USER_SCRAM_CREDENTIALS, 0, request)
+                assert response.results[0].error_code is ErrorCode.NONE, response
         yield broker
 
 
@@ -97,8 +97,8 @@ def send(connection: Connection, token: bytes) -> Any:
 
 
 def is_served(connection: Connection) -> bool:
-    answer = connection.call(ApiKey.METADATA, 9, MetadataRequest(topics=()))
-    return len(answer.brokers) == 1
+    response = connection.call(ApiKey.METADATA, 9, MetadataRequest(topics=()))
+    return len(response.brokers) == 1
 
 
 def by_scram(connection: Connection, mechanism: str, name: str, password: str, *, more: bytes = b"") -> Any:
@@ -106,7 +106,7 @@ def by_scram(connection: Connection, mechanism: str, name: str, password: str, *
     shake_hands(connection, mechanism)
     client._bare += more.decode()
     first = send(connection, client.begin())
-    assert first.error_code is ErrorCode.NONE, "whoever it is, the first answer is the same"
+    assert first.error_code is ErrorCode.NONE, "whoever it is, the first response is the same"
     last = send(connection, client.prove(first.auth_bytes))
     if last.error_code is ErrorCode.NONE:
         client.check(last.auth_bytes)
@@ -135,9 +135,9 @@ def test_plain_accepts_the_correct_password(broker: EmbeddedBroker) -> None:
 def test_a_wrong_password_gets_only_a_generic_error(broker: EmbeddedBroker, wrong: bytes) -> None:
     with connect(broker) as connection:
         shake_hands(connection, "PLAIN")
-        answer = send(connection, wrong)
-        assert answer.error_code is ErrorCode.SASL_AUTHENTICATION_FAILED
-        assert answer.error_message == "Authentication failed: invalid credentials for SASL mechanism PLAIN"
+        response = send(connection, wrong)
+        assert response.error_code is ErrorCode.SASL_AUTHENTICATION_FAILED
+        assert response.error_message == "Authentication failed: invalid credentials for SASL mechanism PLAIN"
         with pytest.raises(ClosedByBroker):
             is_served(connection)
 
@@ -149,16 +149,16 @@ def test_scram_accepts_users_from_the_metadata(broker: EmbeddedBroker, mechanism
         assert is_served(connection)
     for name in ("carol", "nobody"):
         with connect(broker) as connection:
-            answer = by_scram(connection, mechanism, name, "wrong")
-            assert answer.error_code is ErrorCode.SASL_AUTHENTICATION_FAILED
+            response = by_scram(connection, mechanism, name, "wrong")
+            assert response.error_code is ErrorCode.SASL_AUTHENTICATION_FAILED
 
 
 def test_a_provider_token_is_accepted_until_it_expires(broker: EmbeddedBroker) -> None:
     with connect(broker) as connection:
         shake_hands(connection, "OAUTHBEARER")
-        answer = send(connection, token())
-        assert answer.error_code is ErrorCode.NONE
-        assert 0 < answer.session_lifetime_ms <= 60_000
+        response = send(connection, token())
+        assert response.error_code is ErrorCode.NONE
+        assert 0 < response.session_lifetime_ms <= 60_000
         assert is_served(connection)
 
 
@@ -201,9 +201,9 @@ def test_no_other_request_is_served_before_authentication(broker: EmbeddedBroker
 
 def test_a_disabled_mechanism_is_rejected_with_the_enabled_ones(broker: EmbeddedBroker) -> None:
     with connect(broker) as connection:
-        answer = shake_hands(connection, "GSSAPI")
-        assert answer.error_code is ErrorCode.UNSUPPORTED_SASL_MECHANISM
-        assert "PLAIN" in answer.mechanisms
+        response = shake_hands(connection, "GSSAPI")
+        assert response.error_code is ErrorCode.UNSUPPORTED_SASL_MECHANISM
+        assert "PLAIN" in response.mechanisms
         with pytest.raises(ClosedByBroker):
             connection.receive_frame()
 
@@ -222,14 +222,14 @@ def test_old_clients_send_tokens_without_headers(broker: EmbeddedBroker) -> None
 
 
 def test_a_session_ends_unless_its_client_reauthenticates(broker: EmbeddedBroker) -> None:
-    with connect(broker, "SHORT") as faithful, connect(broker, "SHORT") as forgetful, connect(broker, "SHORT") as other:
-        for connection in (faithful, forgetful, other):
+    with connect(broker, "SHORT") as faithful, connect(broker, "SHORT") as expiring, connect(broker, "SHORT") as other:
+        for connection in (faithful, expiring, other):
             shake_hands(connection, "PLAIN")
             assert send(connection, b"\0alice\0secret").session_lifetime_ms == 3000
         shake_hands(other, "PLAIN")
         assert send(other, b"\0bob\0x").error_code is ErrorCode.SASL_AUTHENTICATION_FAILED, "it is somebody else"
         with pytest.raises(ClosedByBroker):
-            wait_until(lambda: not is_served(forgetful))
+            wait_until(lambda: not is_served(expiring))
         shake_hands(faithful, "PLAIN")
         assert send(faithful, b"\0alice\0secret").error_code is ErrorCode.NONE
         assert is_served(faithful)
@@ -243,9 +243,9 @@ def test_a_delegation_token_authenticates_as_its_owner(broker: EmbeddedBroker) -
         assert made.error_code is ErrorCode.NONE
         assert made.principal_name == "alice"
     with connect(broker) as connection:
-        answer = by_scram(connection, "SCRAM-SHA-256", made.token_id, password_of(made.hmac), more=b",tokenauth=true")
-        assert answer.error_code is ErrorCode.NONE
-        assert answer.session_lifetime_ms > 0
+        response = by_scram(connection, "SCRAM-SHA-256", made.token_id, password_of(made.hmac), more=b",tokenauth=true")
+        assert response.error_code is ErrorCode.NONE
+        assert response.session_lifetime_ms > 0
         another = connection.call(ApiKey.CREATE_DELEGATION_TOKEN, 3, CreateDelegationTokenRequest(max_lifetime_ms=-1))
         assert another.error_code is ErrorCode.DELEGATION_TOKEN_REQUEST_NOT_ALLOWED, "by a token there is no other"
 

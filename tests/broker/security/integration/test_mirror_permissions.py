@@ -64,7 +64,7 @@ def test_each_request_needs_both_permissions(tmp_path: Path) -> None:
             results = copy.try_create(partitions=2), copy.try_append(0, 1), copy.report(error="x"), copy.promote()
             assert [result.error_code for result in results] == [code] * 4
         assert copy.describe().error_code is ErrorCode.CLUSTER_AUTHORIZATION_FAILED  # the notes list ACLs
-        listed = copy.wire.ask(ApiKey.DESCRIBE_MIRRORS, 0, DescribeMirrorsRequest()).topics
+        listed = copy.wire.request(ApiKey.DESCRIBE_MIRRORS, 0, DescribeMirrorsRequest()).topics
         assert [topic.name for topic in listed] == ["orders"]
 
         copy.wire = wires["copier"]

@@ -99,9 +99,9 @@ def test_request_time_and_controller_mutations_are_limited(broker: EmbeddedBroke
         assert connection.call(ApiKey.METADATA, 9, MetadataRequest(topics=None)).throttle_time_ms > 0
     with connect(broker, client_id="maker") as first, connect(broker, client_id="maker") as second:
         assert create(first, "first", 2).topics[0].error_code is ErrorCode.NONE
-        refused = create(second, "second", 1)
-        assert refused.topics[0].error_code is ErrorCode.THROTTLING_QUOTA_EXCEEDED
-        assert refused.throttle_time_ms > 0
+        rejected = create(second, "second", 1)
+        assert rejected.topics[0].error_code is ErrorCode.THROTTLING_QUOTA_EXCEEDED
+        assert rejected.throttle_time_ms > 0
 
 
 def test_an_address_that_connects_too_often_is_rejected(broker: EmbeddedBroker) -> None:
@@ -129,7 +129,7 @@ def test_a_changed_acl_applies_immediately_and_the_can_command_shows_it(broker: 
         assert as_follower.error_code is ErrorCode.TOPIC_AUTHORIZATION_FAILED
         ottla(broker, "acls add alice write topic:t --deny")
         assert not may_write()
-    answer = ottla(broker, "can alice write topic:t")
-    assert answer.startswith("no")
-    assert "User:alice" in answer
+    result = ottla(broker, "can alice write topic:t")
+    assert result.startswith("no")
+    assert "User:alice" in result
     assert ottla(broker, "can admin write topic:t") == "yes: the principal is one of super.users\n"

@@ -32,7 +32,7 @@ from ottla.client._admin.topics import NewTopic
 from ottla.errors import ErrorCode
 from ottla.testing.broker import BrokerProcess
 from ottla.testing.cluster import LocalCluster, free_ports
-from tests.golden.authorization.filled import filled, refusals
+from tests.golden.authorization.filled import filled, rejections
 from tests.golden.wire import newest
 from tests.kit.certificates import Authority
 from tests.kit.secure_cluster import ACLS, PATIENCE_S, log_of, node_login, secure_cluster, use_every_link
@@ -74,9 +74,9 @@ def call(connection: Connection, key: int, body: bytes = b"") -> bytes:
     return connection.receive_frame()[4:]
 
 
-def refusal_of_hello(connection: Connection) -> str | None:
-    hello = encode_value(messages.Hello(node_id=next(node_ids), asks_for=1))
-    return decode_value(messages.Welcome, call(connection, messages.HELLO, hello)).refusal
+def rejection_of_hello(connection: Connection) -> str | None:
+    hello = encode_value(messages.Hello(node_id=next(node_ids), expected_node_id=1))
+    return decode_value(messages.Welcome, call(connection, messages.HELLO, hello)).rejection
 
 
 def wait_logged(cluster: LocalCluster, pattern: str) -> None:
@@ -99,7 +99,7 @@ def test_a_controller_rejects_missing_foreign_and_expired_certificates(
             pytest.raises((OSError, ClosedByBroker)),
             connect(controller_address(mutual), authority, key_store) as peer,
         ):
-            refusal_of_hello(peer)
+            rejection_of_hello(peer)
         wait_logged(mutual, f"connection_closed .*{reason}")
 
 
@@ -114,12 +114,12 @@ def test_the_requests_of_nodes_need_cluster_action(mutual: LocalCluster, authori
             await (admin.access.create_acls if allowed else admin.access.delete_acls)([acl])
 
     with connect(address, authority, key_store) as connection:
-        assert "User:eve lacks CLUSTER_ACTION" in str(refusal_of_hello(connection))
+        assert "User:eve lacks CLUSTER_ACTION" in str(rejection_of_hello(connection))
     trio.run(change, True)
     with contextlib.ExitStack() as stack:
         keys = [key for key in NODE_KEYS if key > messages.HELLO]
         connections = {key: stack.enter_context(connect(address, authority, key_store)) for key in keys}
-        assert [refusal_of_hello(connection) for connection in connections.values()] == [None] * len(keys)
+        assert [rejection_of_hello(connection) for connection in connections.values()] == [None] * len(keys)
         assert messages.decode_outcome(call(connections[messages.COMMITTED], messages.COMMITTED))[0] > 0
         trio.run(change, False)
         for key, connection in connections.items():
@@ -134,11 +134,11 @@ def test_the_controller_authorizes_the_client_behind_a_forwarded_request(
     topic = CreatableTopic(name="forwarded", num_partitions=1, replication_factor=1)
     request = CreateTopicsRequest(topics=(topic,), timeout_ms=60_000)
     with connect(controller_address(mutual), authority, mutual.nodes[1].settings["ssl.keystore.location"]) as broker:
-        assert refusal_of_hello(broker) is None
+        assert rejection_of_hello(broker) is None
         eve = Requester(principal="User:eve", host="127.0.0.1", api=ApiKey.CREATE_TOPICS, version=7)
         body = b"\n".join((b"CreateTopicsRequest", encode_value(request), encode_value(eve)))
-        _, answer = messages.decode_outcome(call(broker, messages.CONTROLLER, body))
-        assert decode_value(CreateTopicsResponse, answer).topics[0].error_code is ErrorCode.TOPIC_AUTHORIZATION_FAILED
+        _, response = messages.decode_outcome(call(broker, messages.CONTROLLER, body))
+        assert decode_value(CreateTopicsResponse, response).topics[0].error_code is ErrorCode.TOPIC_AUTHORIZATION_FAILED
     with connect(("127.0.0.1", mutual.nodes[3].port), authority, authority.issue("admin")) as client:
         assert client.call(ApiKey.CREATE_TOPICS, 7, request).topics[0].error_code is ErrorCode.NONE
     wait_logged(mutual, "administered principal=User:admin .*names=forwarded forwarded_by=User:node")
@@ -148,8 +148,8 @@ def test_kafkas_apis_on_a_controller_are_authorized(mutual: LocalCluster, author
     for user in ("mallory", "admin"):
         with connect(controller_address(mutual), authority, authority.issue(user)) as connection:
             for api in set(APIS) - {ApiKey.API_VERSIONS}:
-                answer = connection.call(api, newest(api), filled(api, group="none", topic="none"))
-                assert bool(refusals(answer)) == (user == "mallory"), (user, answer)
+                response = connection.call(api, newest(api), filled(api, group="none", topic="none"))
+                assert bool(rejections(response)) == (user == "mallory"), (user, response)
 
 
 def test_idle_connections_do_not_keep_a_node_out(mutual: LocalCluster, authority: Authority) -> None:
@@ -158,7 +158,7 @@ def test_idle_connections_do_not_keep_a_node_out(mutual: LocalCluster, authority
         idle = [stack.enter_context(socket.create_connection(address, 20)) for _ in range(UNAUTHENTICATED_MAX + 20)]
         assert idle[0].recv(1) == b""
         with connect(address, authority, authority.issue("admin")) as connection:
-            assert refusal_of_hello(connection) is None
+            assert rejection_of_hello(connection) is None
 
 
 @pytest.mark.parametrize("session_ms", [0, pytest.param(3000, marks=pytest.mark.soak)])
@@ -178,13 +178,13 @@ def test_nodes_log_in_by_scram_and_again_before_their_sessions_end(
             wait_until(lambda: logins("CONTROLLER") >= 12 and logins("INSIDE") >= 20)
             trio.run(use_every_link, cluster.bootstrap_servers, authority.client_settings("admin"), "after")
         with connect(controller_address(cluster), authority) as connection, pytest.raises(ClosedByBroker):
-            refusal_of_hello(connection)
+            rejection_of_hello(connection)
         with connect(controller_address(cluster), authority) as connection:
             connection.call(ApiKey.SASL_HANDSHAKE, 1, SaslHandshakeRequest(mechanism="SCRAM-SHA-512"))
-            answer = connection.call(ApiKey.SASL_AUTHENTICATE, 2, SaslAuthenticateRequest(auth_bytes=b"wrong"))
-            assert answer.error_code is ErrorCode.SASL_AUTHENTICATION_FAILED
+            response = connection.call(ApiKey.SASL_AUTHENTICATE, 2, SaslAuthenticateRequest(auth_bytes=b"wrong"))
+            assert response.error_code is ErrorCode.SASL_AUTHENTICATION_FAILED
             with pytest.raises((OSError, ClosedByBroker)):
-                refusal_of_hello(connection)
+                rejection_of_hello(connection)
     assert PASSWORD not in log_of(cluster)
 
 

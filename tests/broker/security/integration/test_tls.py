@@ -135,11 +135,11 @@ def alter(site: Site, broker: str, name: str, value: str, *, legacy: bool = Fals
     )
     request = (module.AlterConfigsRequest if legacy else module.IncrementalAlterConfigsRequest)(resources=resources)
     with site.connect() as connection:
-        (answer,) = connection.call(
+        (response,) = connection.call(
             ApiKey.ALTER_CONFIGS if legacy else ApiKey.INCREMENTAL_ALTER_CONFIGS, 1, request
         ).responses
-    assert "hidden" not in (answer.error_message or "")
-    return answer.error_code
+    assert "hidden" not in (response.error_message or "")
+    return response.error_code
 
 
 def described(site: Site) -> str:

@@ -16,7 +16,7 @@ from ottla.client import ShareConsumer
 from ottla.client._admin.topics import NewTopic
 from ottla.errors import ErrorCode, KafkaError
 from ottla.testing.cluster import LocalCluster
-from tests.broker.integration.test_cluster import asked
+from tests.broker.integration.test_cluster import run_query
 from tests.kit.operating import create_topic, wait_formed
 from tests.kit.sharer import configure, deliveries
 from tests.kit.waiting import wait_until
@@ -63,14 +63,14 @@ def test_a_queue_continues_after_its_partition_moves(pair: LocalCluster) -> None
     with Wire(pair.nodes[1].port) as one, Wire(pair.nodes[2].port) as two:
 
         def lag() -> int:
-            return one.ask(ApiKey.DESCRIBE_SHARE_GROUP_OFFSETS, 1, describe).groups[0].topics[0].partitions[0].lag
+            return one.request(ApiKey.DESCRIBE_SHARE_GROUP_OFFSETS, 1, describe).groups[0].topics[0].partitions[0].lag
 
         configure(one, "workers", share_auto_offset_reset="earliest", errors_deadletterqueue_topic_name="dlq.jobs")
         produce(one, "jobs", b"first")
         trio.run(reject, pair.bootstrap_servers, b"first")
         wait_until(lambda: lag() == 0)
 
-        asked(pair.bootstrap_servers, lambda admin: admin.replicas.reassign({TopicPartition("jobs", 0): [2]}))
+        run_query(pair.bootstrap_servers, lambda admin: admin.replicas.reassign({TopicPartition("jobs", 0): [2]}))
         produce(two, "jobs", b"second")
         wait_until(lambda: lag() == 1, lag)
         wait_until(lambda: deliveries(one, "workers", "jobs").waiting == 1)  # from the leader, which is broker 2
@@ -94,7 +94,7 @@ def test_records_are_permanently_deleted_while_a_follower_is_down(pair: LocalClu
         produce(wire, "trimmed", b"a", b"b")
         pair.nodes[2].terminate()
         request = delete_records.DeleteRecordsRequest(topics=(topic,), timeout_ms=9000)
-        assert wire.ask(ApiKey.DELETE_RECORDS, 2, request).topics[0].partitions[0].low_watermark == 1
+        assert wire.request(ApiKey.DELETE_RECORDS, 2, request).topics[0].partitions[0].low_watermark == 1
     pair.nodes[1].kill()
     with Wire(pair.nodes[1].start().port) as wire:
         wait_until(lambda: wire.fetch("trimmed").error_code is ErrorCode.OFFSET_OUT_OF_RANGE)

@@ -145,11 +145,11 @@ def test_an_unusable_topic_is_rejected(broker: BrokerProcess) -> None:
         wire.create_with("dlq.closed", errors_deadletterqueue_group_enable="false")
         wire.create("other")
 
-        def answer(topic: str) -> tuple[ErrorCode, str]:
+        def outcome(topic: str) -> tuple[ErrorCode, str]:
             row = AlterableConfig(name="errors.deadletterqueue.topic.name", value=topic)
             resource = AlterConfigsResource(resource_type=GROUP_CONFIGS, resource_name=GROUP, configs=(row,))
             request = IncrementalAlterConfigsRequest(resources=(resource,))
-            (found,) = wire.ask(ApiKey.INCREMENTAL_ALTER_CONFIGS, 1, request).responses
+            (found,) = wire.request(ApiKey.INCREMENTAL_ALTER_CONFIGS, 1, request).responses
             return found.error_code, found.error_message or ""
 
         for topic, why in {
@@ -159,7 +159,7 @@ def test_an_unusable_topic_is_rejected(broker: BrokerProcess) -> None:
             "dlq.a b": "not legal",
             "__dlq": "internal",
         }.items():
-            code, text = answer(topic)
+            code, text = outcome(topic)
             assert code is ErrorCode.INVALID_CONFIG
             assert why in text
-        assert answer("") == (ErrorCode.NONE, "")
+        assert outcome("") == (ErrorCode.NONE, "")

@@ -121,7 +121,7 @@ def test_a_dead_letter_has_the_original_headers_first(broker: BrokerProcess, wir
 
 def assignment(wire: Wire, group: str, member_id: str) -> list[int]:
     request = ShareGroupHeartbeatRequest(group_id=group, member_id=member_id, subscribed_topic_names=(group,))
-    topics = wire.ask(ApiKey.SHARE_GROUP_HEARTBEAT, 1, request).assignment.topic_partitions
+    topics = wire.request(ApiKey.SHARE_GROUP_HEARTBEAT, 1, request).assignment.topic_partitions
     return [partition for topic in topics for partition in topic.partitions]
 
 
@@ -148,7 +148,7 @@ def test_a_new_partition_of_a_running_group_is_delivered_from_its_start(
         if change == "added":
             topics = (CreatePartitionsTopic(name=change, count=2, assignments=None),)
             request = CreatePartitionsRequest(topics=topics, timeout_ms=30_000)
-            assert wire.ask(ApiKey.CREATE_PARTITIONS, 3, request).results[0].error_code is ErrorCode.NONE
+            assert wire.request(ApiKey.CREATE_PARTITIONS, 3, request).results[0].error_code is ErrorCode.NONE
         else:
             wire.delete(change)
             wire.create(change)

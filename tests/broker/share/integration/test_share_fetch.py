@@ -114,7 +114,7 @@ def test_deleted_records_no_longer_block_members(broker: BrokerProcess) -> None:
             assert other.is_silent()
             partition = DeleteRecordsPartition(partition_index=0, offset=100)
             topics = (DeleteRecordsTopic(name="t", partitions=(partition,)),)
-            wire.ask(ApiKey.DELETE_RECORDS, 2, DeleteRecordsRequest(topics=topics, timeout_ms=1_000))
+            wire.request(ApiKey.DELETE_RECORDS, 2, DeleteRecordsRequest(topics=topics, timeout_ms=1_000))
             assert not other.is_silent(wait_s=2)
             assert other.end_fetch().acquired_records[0].first_offset == 100
 
@@ -183,7 +183,7 @@ def test_a_group_starts_at_its_altered_offset(broker: BrokerProcess) -> None:
         moved = AlterShareGroupOffsetsRequestPartition(partition_index=0, start_offset=4)
         topic = AlterShareGroupOffsetsRequestTopic(topic_name="t", partitions=(moved,))
         request = AlterShareGroupOffsetsRequest(group_id=GROUP, topics=(topic,))
-        response = one.ask(ApiKey.ALTER_SHARE_GROUP_OFFSETS, 0, request)
+        response = one.request(ApiKey.ALTER_SHARE_GROUP_OFFSETS, 0, request)
         assert response.responses[0].partitions[0].error_code is ErrorCode.NONE
         with member(broker) as other:
             assert other.fetch() == [(4, 5, 1)]
@@ -204,7 +204,7 @@ def test_a_topic_that_is_deleted(broker: BrokerProcess) -> None:
     with member(broker) as one, Wire(broker.port) as wire:
         one.begin_fetch(max_wait_ms=30_000)
         request = DeleteTopicsRequest(topics=(DeleteTopicState(name="t"),), timeout_ms=10_000)
-        assert wire.ask(ApiKey.DELETE_TOPICS, 6, request).responses[0].error_code is ErrorCode.NONE
+        assert wire.request(ApiKey.DELETE_TOPICS, 6, request).responses[0].error_code is ErrorCode.NONE
         # The topic's log may be deleted just before the topic leaves the metadata.
         assert one.end_fetch().error_code in (ErrorCode.UNKNOWN_TOPIC_ID, ErrorCode.KAFKA_STORAGE_ERROR)
 
@@ -215,7 +215,7 @@ def test_deleted_records_count_as_finished(broker: BrokerProcess) -> None:
         assert one.fetch(max_records=1) == [(0, 3, 1)]
         wanted = DeleteRecordsPartition(partition_index=0, offset=6)
         request = DeleteRecordsRequest(topics=(DeleteRecordsTopic(name="t", partitions=(wanted,)),), timeout_ms=10_000)
-        assert wire.ask(ApiKey.DELETE_RECORDS, 2, request).topics[0].partitions[0].error_code is ErrorCode.NONE
+        assert wire.request(ApiKey.DELETE_RECORDS, 2, request).topics[0].partitions[0].error_code is ErrorCode.NONE
         assert other.fetch() == [(6, 7, 1)]
         assert one.acknowledge(0, 3, ACCEPT) is ErrorCode.NONE, "it is too late to matter"
 

@@ -47,14 +47,16 @@ def broker(tmp_path: Path) -> Iterator[BrokerProcess]:
     broker = BrokerProcess(tmp_path / "data").start()
     with Wire(broker.port) as wire:
         update = FeatureUpdateKey(feature="share.version", max_version_level=1, upgrade_type=1)
-        wire.ask(ApiKey.UPDATE_FEATURES, 1, UpdateFeaturesRequest(feature_updates=(update,), timeout_ms=10_000))
+        wire.request(ApiKey.UPDATE_FEATURES, 1, UpdateFeaturesRequest(feature_updates=(update,), timeout_ms=10_000))
         wire.create_with("t", partitions=3)
         find = FindCoordinatorRequest(coordinator_keys=(GROUP,))
-        assert wire.ask(ApiKey.FIND_COORDINATOR, 6, find).coordinators[0].error_code is ErrorCode.NONE
+        assert wire.request(ApiKey.FIND_COORDINATOR, 6, find).coordinators[0].error_code is ErrorCode.NONE
         # Compute the target assignment on each change, so that tests need not wait.
         entry = AlterableConfig(name="share.assignment.interval.ms", config_operation=0, value="0")
         resource = AlterConfigsResource(resource_type=GROUP_CONFIGS, resource_name=GROUP, configs=(entry,))
-        response = wire.ask(ApiKey.INCREMENTAL_ALTER_CONFIGS, 1, IncrementalAlterConfigsRequest(resources=(resource,)))
+        response = wire.request(
+            ApiKey.INCREMENTAL_ALTER_CONFIGS, 1, IncrementalAlterConfigsRequest(resources=(resource,))
+        )
         assert response.responses[0].error_code is ErrorCode.NONE
     yield broker
     broker.kill()
@@ -64,7 +66,7 @@ def beat(wire: Wire, member_id: str, epoch: int, *topics: str) -> Any:
     request = ShareGroupHeartbeatRequest(
         group_id=GROUP, member_id=member_id, member_epoch=epoch, subscribed_topic_names=topics or None
     )
-    return wire.ask(ApiKey.SHARE_GROUP_HEARTBEAT, 1, request)
+    return wire.request(ApiKey.SHARE_GROUP_HEARTBEAT, 1, request)
 
 
 def beat_until_assigned(wire: Wire, member_id: str, epoch: int) -> tuple[int, set[int]]:
@@ -81,15 +83,15 @@ def beat_until_assigned(wire: Wire, member_id: str, epoch: int) -> tuple[int, se
 
 
 def describe(wire: Wire) -> Any:
-    (group,) = wire.ask(ApiKey.SHARE_GROUP_DESCRIBE, 1, ShareGroupDescribeRequest(group_ids=(GROUP,))).groups
+    (group,) = wire.request(ApiKey.SHARE_GROUP_DESCRIBE, 1, ShareGroupDescribeRequest(group_ids=(GROUP,))).groups
     return group
 
 
 def offsets(wire: Wire) -> dict[int, tuple[int, int]]:
     """Start offset and lag by partition."""
-    asked = DescribeShareGroupOffsetsRequestGroup(group_id=GROUP, topics=None)
-    request = DescribeShareGroupOffsetsRequest(groups=(asked,))
-    (group,) = wire.ask(ApiKey.DESCRIBE_SHARE_GROUP_OFFSETS, 1, request).groups
+    requested = DescribeShareGroupOffsetsRequestGroup(group_id=GROUP, topics=None)
+    request = DescribeShareGroupOffsetsRequest(groups=(requested,))
+    (group,) = wire.request(ApiKey.DESCRIBE_SHARE_GROUP_OFFSETS, 1, request).groups
     assert group.error_code is ErrorCode.NONE
     return {p.partition_index: (p.start_offset, p.lag) for topic in group.topics for p in topic.partitions}
 
@@ -119,7 +121,7 @@ def test_group_offsets_are_altered_and_deleted_and_the_group_is_deleted(broker: 
         moved = AlterShareGroupOffsetsRequestPartition(partition_index=1, start_offset=1)
         topics = (AlterShareGroupOffsetsRequestTopic(topic_name="t", partitions=(moved,)),)
         request = AlterShareGroupOffsetsRequest(group_id=GROUP, topics=topics)
-        response = wire.ask(ApiKey.ALTER_SHARE_GROUP_OFFSETS, 0, request)
+        response = wire.request(ApiKey.ALTER_SHARE_GROUP_OFFSETS, 0, request)
         assert [p.error_code for t in response.responses for p in t.partitions] == [ErrorCode.NONE]
         assert offsets(wire) == {1: (1, 2)}
     broker.kill()
@@ -130,14 +132,14 @@ def test_group_offsets_are_altered_and_deleted_and_the_group_is_deleted(broker: 
         # Wait until the share partitions are initialized. One that is still initializing would survive the deletion.
         wait_for_partitions(wire, {0, 1, 2})
         named = (DeleteShareGroupOffsetsRequestTopic(topic_name="t"),)
-        forget = DeleteShareGroupOffsetsRequest(group_id=GROUP, topics=named)
-        assert wire.ask(ApiKey.DELETE_SHARE_GROUP_OFFSETS, 0, forget).error_code is ErrorCode.NON_EMPTY_GROUP
+        deletion = DeleteShareGroupOffsetsRequest(group_id=GROUP, topics=named)
+        assert wire.request(ApiKey.DELETE_SHARE_GROUP_OFFSETS, 0, deletion).error_code is ErrorCode.NON_EMPTY_GROUP
         assert beat(wire, "a", -1).member_epoch == -1
-        response = wire.ask(ApiKey.DELETE_SHARE_GROUP_OFFSETS, 0, forget)
+        response = wire.request(ApiKey.DELETE_SHARE_GROUP_OFFSETS, 0, deletion)
         assert [topic.error_code for topic in response.responses] == [ErrorCode.NONE]
         assert offsets(wire) == {}
         delete = DeleteGroupsRequest(groups_names=(GROUP,))
-        assert wire.ask(ApiKey.DELETE_GROUPS, 2, delete).results[0].error_code is ErrorCode.NONE
+        assert wire.request(ApiKey.DELETE_GROUPS, 2, delete).results[0].error_code is ErrorCode.NONE
         assert describe(wire).error_code is ErrorCode.GROUP_ID_NOT_FOUND
     broker.kill()
     broker.start()

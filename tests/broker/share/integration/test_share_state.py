@@ -32,12 +32,12 @@ GROUP = "readers"
 
 def find(wire: Wire, *keys: str) -> list[Any]:
     request = FindCoordinatorRequest(key_type=2, coordinator_keys=keys)
-    return list(wire.ask(ApiKey.FIND_COORDINATOR, 6, request).coordinators)
+    return list(wire.request(ApiKey.FIND_COORDINATOR, 6, request).coordinators)
 
 
 def topic_id_of(wire: Wire, name: str) -> uuid.UUID:
     request = MetadataRequest(topics=(MetadataRequestTopic(name=name),))
-    (topic,) = wire.ask(ApiKey.METADATA, 12, request).topics
+    (topic,) = wire.request(ApiKey.METADATA, 12, request).topics
     assert topic.topic_id is not None
     return uuid.UUID(int=topic.topic_id.int)
 
@@ -49,7 +49,7 @@ def initialize(wire: Wire, topic_id: uuid.UUID, partitions: int) -> list[ErrorCo
     )
     data = initialize_share_group_state.InitializeStateData(topic_id=topic_id, partitions=rows)
     request = initialize_share_group_state.InitializeShareGroupStateRequest(group_id=GROUP, topics=(data,))
-    response = wire.ask(ApiKey.INITIALIZE_SHARE_GROUP_STATE, 0, request)
+    response = wire.request(ApiKey.INITIALIZE_SHARE_GROUP_STATE, 0, request)
     return [p.error_code for t in response.results for p in t.partitions]
 
 
@@ -60,7 +60,7 @@ def write(wire: Wire, topic_id: uuid.UUID, partition: int, first: int, last: int
     )
     data = write_share_group_state.WriteStateData(topic_id=topic_id, partitions=(row,))
     request = write_share_group_state.WriteShareGroupStateRequest(group_id=GROUP, topics=(data,))
-    ((result,),) = [t.partitions for t in wire.ask(ApiKey.WRITE_SHARE_GROUP_STATE, 1, request).results]
+    ((result,),) = [t.partitions for t in wire.request(ApiKey.WRITE_SHARE_GROUP_STATE, 1, request).results]
     return ErrorCode(result.error_code)
 
 
@@ -70,7 +70,7 @@ def read(wire: Wire, topic_id: uuid.UUID, partitions: int, *, leader_epoch: int 
     )
     data = read_share_group_state.ReadStateData(topic_id=topic_id, partitions=rows)
     request = read_share_group_state.ReadShareGroupStateRequest(group_id=GROUP, topics=(data,))
-    (result,) = wire.ask(ApiKey.READ_SHARE_GROUP_STATE, 0, request).results
+    (result,) = wire.request(ApiKey.READ_SHARE_GROUP_STATE, 0, request).results
     return list(result.partitions)
 
 
@@ -78,7 +78,7 @@ def summaries(wire: Wire, topic_id: uuid.UUID, partition: int) -> Any:
     row = read_share_group_state_summary.PartitionData(partition=partition, leader_epoch=-1)
     data = read_share_group_state_summary.ReadStateSummaryData(topic_id=topic_id, partitions=(row,))
     request = read_share_group_state_summary.ReadShareGroupStateSummaryRequest(group_id=GROUP, topics=(data,))
-    ((result,),) = [t.partitions for t in wire.ask(ApiKey.READ_SHARE_GROUP_STATE_SUMMARY, 1, request).results]
+    ((result,),) = [t.partitions for t in wire.request(ApiKey.READ_SHARE_GROUP_STATE_SUMMARY, 1, request).results]
     return result
 
 
@@ -86,7 +86,7 @@ def delete(wire: Wire, topic_id: uuid.UUID, partition: int) -> ErrorCode:
     row = delete_share_group_state.PartitionData(partition=partition)
     data = delete_share_group_state.DeleteStateData(topic_id=topic_id, partitions=(row,))
     request = delete_share_group_state.DeleteShareGroupStateRequest(group_id=GROUP, topics=(data,))
-    ((result,),) = [t.partitions for t in wire.ask(ApiKey.DELETE_SHARE_GROUP_STATE, 0, request).results]
+    ((result,),) = [t.partitions for t in wire.request(ApiKey.DELETE_SHARE_GROUP_STATE, 0, request).results]
     return ErrorCode(result.error_code)
 
 
@@ -114,7 +114,7 @@ def test_states_survive_a_broker_restart(tmp_path: Path) -> None:
             assert delete(wire, topic_id, 1) is ErrorCode.NONE
             assert summaries(wire, topic_id, 1).start_offset == -1
             gone = DeleteTopicsRequest(topics=(DeleteTopicState(name="t"),), timeout_ms=10_000)
-            assert wire.ask(ApiKey.DELETE_TOPICS, 6, gone).responses[0].error_code is ErrorCode.NONE
+            assert wire.request(ApiKey.DELETE_TOPICS, 6, gone).responses[0].error_code is ErrorCode.NONE
             assert summaries(wire, topic_id, 0).error_code is ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
     finally:
         broker.kill()
@@ -131,8 +131,8 @@ def test_the_state_log_is_dumped_in_readable_form(ottla: Ottla, tmp_path: Path) 
     partition = partition_of(SharePartition(GROUP, topic_id, 0).coordinator_key, 50)
     segment = tmp_path / "data" / f"__share_group_state-{partition}" / "00000000000000000000.log"
     rows = [json.loads(line) for line in ottla("dump", segment, "--records", "--json").lines]
-    told = [row for row in rows if row.get("group_id") == GROUP]
-    assert [row["type"] for row in told] == ["snapshot", "update", "snapshot"]
-    assert (told[0]["state_epoch"], told[0]["start_offset"]) == (1, -1)
-    assert told[1]["batches"] == [{"first_offset": 5, "last_offset": 9, "delivery_state": 2, "delivery_count": 1}]
-    assert told[2]["tombstone"]
+    reported = [row for row in rows if row.get("group_id") == GROUP]
+    assert [row["type"] for row in reported] == ["snapshot", "update", "snapshot"]
+    assert (reported[0]["state_epoch"], reported[0]["start_offset"]) == (1, -1)
+    assert reported[1]["batches"] == [{"first_offset": 5, "last_offset": 9, "delivery_state": 2, "delivery_count": 1}]
+    assert reported[2]["tombstone"]

@@ -24,20 +24,20 @@ from tests.kit.wire import ClosedByBroker, Wire
 def list_offset(wire: Wire, topic: str, timestamp: int) -> tuple[ErrorCode, int]:
     partition = ListOffsetsPartition(partition_index=0, timestamp=timestamp)
     request = ListOffsetsRequest(replica_id=-1, topics=(ListOffsetsTopic(name=topic, partitions=(partition,)),))
-    found = wire.ask(ApiKey.LIST_OFFSETS, 7, request).topics[0].partitions[0]
+    found = wire.request(ApiKey.LIST_OFFSETS, 7, request).topics[0].partitions[0]
     return found.error_code, found.offset
 
 
 def producer_id(wire: Wire) -> int:
-    response = wire.ask(ApiKey.INIT_PRODUCER_ID, 4, InitProducerIdRequest(transaction_timeout_ms=1000))
+    response = wire.request(ApiKey.INIT_PRODUCER_ID, 4, InitProducerIdRequest(transaction_timeout_ms=1000))
     assert response.error_code is ErrorCode.NONE
     return int(response.producer_id)
 
 
 def test_produced_records_are_fetched(wire: Wire) -> None:
     wire.create("there-and-back")
-    answers = [wire.produce("there-and-back", b"%d" % n, b"again") for n in range(3)]
-    assert [(a.error_code, a.base_offset) for a in answers] == [(ErrorCode.NONE, 2 * n) for n in range(3)]
+    responses = [wire.produce("there-and-back", b"%d" % n, b"again") for n in range(3)]
+    assert [(a.error_code, a.base_offset) for a in responses] == [(ErrorCode.NONE, 2 * n) for n in range(3)]
     assert wire.values("there-and-back") == [b"0", b"again", b"1", b"again", b"2", b"again"]
 
 
@@ -59,16 +59,16 @@ def test_requests_after_a_waiting_fetch_get_their_responses_after_it(broker: Emb
     wire.create("in-order")
     with Wire(broker.port) as other:
         done = threading.Event()
-        answers: list[object] = []
+        responses: list[object] = []
 
-        def read_then_ask() -> None:
-            answers.append(other.fetch("in-order", 0, max_wait_ms=300).error_code)
-            answers.append(other.ask(ApiKey.METADATA, 9, MetadataRequest(topics=())).error_code)
+        def read_then_request() -> None:
+            responses.append(other.fetch("in-order", 0, max_wait_ms=300).error_code)
+            responses.append(other.request(ApiKey.METADATA, 9, MetadataRequest(topics=())).error_code)
             done.set()
 
-        threading.Thread(target=read_then_ask, daemon=True).start()
+        threading.Thread(target=read_then_request, daemon=True).start()
         assert done.wait(5)
-    assert answers == [ErrorCode.NONE, ErrorCode.NONE]
+    assert responses == [ErrorCode.NONE, ErrorCode.NONE]
 
 
 def test_unknown_topics_are_rejected_by_produce_and_fetch(wire: Wire) -> None:
@@ -79,14 +79,14 @@ def test_unknown_topics_are_rejected_by_produce_and_fetch(wire: Wire) -> None:
 def test_topics_are_not_created_if_auto_creation_is_off(data_dir: Path) -> None:
     request = MetadataRequest(topics=(MetadataRequestTopic(name="wanted"),))
     with EmbeddedBroker(data_dir, settings={"auto.create.topics.enable": "false"}) as broker, Wire(broker.port) as wire:
-        (topic,) = wire.ask(ApiKey.METADATA, 9, request).topics
+        (topic,) = wire.request(ApiKey.METADATA, 9, request).topics
         assert topic.error_code is ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
 
 
 def test_new_topics_have_the_configured_number_of_partitions(data_dir: Path) -> None:
     request = MetadataRequest(topics=(MetadataRequestTopic(name="wide"),))
     with EmbeddedBroker(data_dir, settings={"num.partitions": "5"}) as broker, Wire(broker.port) as wire:
-        (topic,) = wire.ask(ApiKey.METADATA, 9, request).topics
+        (topic,) = wire.request(ApiKey.METADATA, 9, request).topics
         assert sorted(p.partition_index for p in topic.partitions) == [0, 1, 2, 3, 4]
         assert wire.produce("wide", b"x", partition=4).error_code is ErrorCode.NONE
 
@@ -98,8 +98,8 @@ def test_deleted_records_are_gone(wire: Wire) -> None:
     request = DeleteRecordsRequest(
         topics=(DeleteRecordsTopic(name="shortened", partitions=(partition,)),), timeout_ms=1000
     )
-    (answer,) = wire.ask(ApiKey.DELETE_RECORDS, 2, request).topics[0].partitions
-    assert (answer.error_code, answer.low_watermark) == (ErrorCode.NONE, 4)
+    (response,) = wire.request(ApiKey.DELETE_RECORDS, 2, request).topics[0].partitions
+    assert (response.error_code, response.low_watermark) == (ErrorCode.NONE, 4)
     assert list_offset(wire, "shortened", -2) == (ErrorCode.NONE, 4)
     assert wire.fetch("shortened", 3).error_code is ErrorCode.OFFSET_OUT_OF_RANGE
     assert list_offset(wire, "shortened", -1) == (ErrorCode.NONE, 10)
@@ -108,7 +108,7 @@ def test_deleted_records_are_gone(wire: Wire) -> None:
 def test_log_directories_are_described_with_their_partitions(broker: EmbeddedBroker, wire: Wire) -> None:
     wire.create("sized")
     wire.produce("sized", b"x" * 1000)
-    (described,) = wire.ask(ApiKey.DESCRIBE_LOG_DIRS, 4, DescribeLogDirsRequest(topics=None)).results
+    (described,) = wire.request(ApiKey.DESCRIBE_LOG_DIRS, 4, DescribeLogDirsRequest(topics=None)).results
     sizes = {topic.name: topic.partitions[0].partition_size for topic in described.topics}
     assert sizes["sized"] > 1000
     assert described.total_bytes >= described.usable_bytes > 0
@@ -122,13 +122,17 @@ def test_a_restart_keeps_all_data(data_dir: Path, ending: str) -> None:
         wire.create("kept")
         wire.produce("kept", b"a", b"b")
         first_id = producer_id(wire)
-        (topic,) = wire.ask(ApiKey.METADATA, 12, MetadataRequest(topics=(MetadataRequestTopic(name="kept"),))).topics
+        (topic,) = wire.request(
+            ApiKey.METADATA, 12, MetadataRequest(topics=(MetadataRequestTopic(name="kept"),))
+        ).topics
     getattr(broker, ending)()
     with broker, Wire(broker.port) as wire:
         assert wire.values("kept") == [b"a", b"b"]
         assert wire.produce("kept", b"c").base_offset == 2
         assert producer_id(wire) > first_id
-        (again,) = wire.ask(ApiKey.METADATA, 12, MetadataRequest(topics=(MetadataRequestTopic(name="kept"),))).topics
+        (again,) = wire.request(
+            ApiKey.METADATA, 12, MetadataRequest(topics=(MetadataRequestTopic(name="kept"),))
+        ).topics
         assert again.topic_id == topic.topic_id
         assert again.partitions[0].leader_epoch > topic.partitions[0].leader_epoch
 
@@ -206,7 +210,7 @@ def test_producer_state_expires(data_dir: Path) -> None:
         wanted = DescribeProducersRequest(topics=(TopicRequest(name="topic", partition_indexes=(0,)),))
 
         def known() -> list[int]:
-            found = wire.ask(ApiKey.DESCRIBE_PRODUCERS, 0, wanted).topics[0].partitions[0]
+            found = wire.request(ApiKey.DESCRIBE_PRODUCERS, 0, wanted).topics[0].partitions[0]
             return [producer.producer_id for producer in found.active_producers]
 
         for _ in range(1_000):

@@ -59,10 +59,10 @@ def test_a_full_disk_rejects_records_and_recovers_without_a_restart(small_disk: 
         codes = set()
         for _ in range(count):
             value = b"%06d" % len(acknowledged) + os.urandom(100_000)
-            answer = wire.produce("full", value)
-            codes.add(answer.error_code)
-            if answer.error_code is ErrorCode.NONE:
-                assert answer.base_offset == len(acknowledged)
+            response = wire.produce("full", value)
+            codes.add(response.error_code)
+            if response.error_code is ErrorCode.NONE:
+                assert response.base_offset == len(acknowledged)
                 acknowledged.append(value)
         return codes
 
@@ -97,7 +97,7 @@ def test_a_full_disk_recovers_while_groups_keep_committing(small_disk: Path) -> 
 
     with broker, Wire(broker.port) as wire:
         wire.create("topic")
-        wire.ask(ApiKey.FIND_COORDINATOR, 4, FindCoordinatorRequest(coordinator_keys=("group",)))
+        wire.request(ApiKey.FIND_COORDINATOR, 4, FindCoordinatorRequest(coordinator_keys=("group",)))
         committing = Repeating(broker, commit)
         committing.start()
         hog.write_bytes(bytes(20 << 20))
@@ -169,7 +169,7 @@ def test_a_fetch_of_more_partitions_than_descriptors_reads_them_all_without_an_e
         request = FetchRequest(max_wait_ms=500, min_bytes=1, topics=(FetchTopic(topic="wide", partitions=wanted),))
         unread = set(range(count))
         for _ in range(200):
-            (topic,) = wire.ask(ApiKey.FETCH, 12, request).responses
+            (topic,) = wire.request(ApiKey.FETCH, 12, request).responses
             assert {partition.error_code for partition in topic.partitions} == {ErrorCode.NONE}
             read = {partition.partition_index for partition in topic.partitions if partition.records}
             assert len(read) <= 2 * 256, "the cached files, and those that this fetch may open"
@@ -201,7 +201,7 @@ def test_consumers_that_do_not_read_their_responses_leave_descriptors_for_the_ot
             assert wire.produce("wide", b"x", partition=partition).error_code is ErrorCode.NONE
             only = FetchTopic(topic="wide", partitions=(FetchPartition(partition=partition, partition_max_bytes=1),))
             request = FetchRequest(max_wait_ms=30_000, min_bytes=1, topics=(only,))
-            assert wire.ask(ApiKey.FETCH, 12, request).responses[0].partitions[0].records
+            assert wire.request(ApiKey.FETCH, 12, request).responses[0].partitions[0].records
 
 
 @pytest.fixture(scope="module")
@@ -285,12 +285,12 @@ def test_missing_records_are_reported(whole: Path, tmp_path: Path) -> None:
     data_dir = tmp_path / "data"
     shutil.copytree(whole, data_dir)
     segments = sorted((data_dir / "topic-0").glob("*.log"))
-    missing, behind = segments[1], int(segments[2].stem)
+    missing, after = segments[1], int(segments[2].stem)
     missing.unlink()
     broker = BrokerProcess(data_dir, settings={"log.segment.bytes": str(SEGMENT_BYTES)})
     with broker, Wire(broker.port) as wire:
-        assert wire.values("topic") == VALUES[: int(missing.stem)] + VALUES[behind:]
-    gap = f"no segment of topic-0 holds the offsets {int(missing.stem)} to {behind - 1}"
+        assert wire.values("topic") == VALUES[: int(missing.stem)] + VALUES[after:]
+    gap = f"no segment of topic-0 holds the offsets {int(missing.stem)} to {after - 1}"
     assert broker.output_path.read_text().count(gap) == 1
     shutil.rmtree(data_dir / "topic-0")
     with broker, Wire(broker.port) as wire:
@@ -299,10 +299,10 @@ def test_missing_records_are_reported(whole: Path, tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    ("end", "told"), [("terminate", "ERROR partition_recreated_empty"), ("kill", "WARNING partition_not_found")]
+    ("end", "reported"), [("terminate", "ERROR partition_recreated_empty"), ("kill", "WARNING partition_not_found")]
 )
 def test_a_partition_missing_at_the_first_start_after_its_creation_is_reported(
-    tmp_path: Path, end: str, told: str
+    tmp_path: Path, end: str, reported: str
 ) -> None:
     """After a kill, the broker cannot tell whether the partition was ever created."""
     broker = BrokerProcess(tmp_path / "data").start()
@@ -313,7 +313,7 @@ def test_a_partition_missing_at_the_first_start_after_its_creation_is_reported(
     shutil.rmtree(tmp_path / "data" / "topic-0")
     with broker, Wire(broker.port) as wire:
         assert wire.values("topic") == []
-    assert broker.output_path.read_text().count(f"{told} topic=topic partition=0") == 1
+    assert broker.output_path.read_text().count(f"{reported} topic=topic partition=0") == 1
 
 
 def test_a_corrupt_partition_is_taken_offline_and_reported(whole: Path, tmp_path: Path) -> None:
@@ -353,7 +353,7 @@ def commit_offset(wire: Wire, offset: int) -> ErrorCode:
     commit = OffsetCommitRequest(
         group_id="group", topics=(OffsetCommitRequestTopic(name="topic", partitions=(wanted,)),)
     )
-    found = wire.ask(ApiKey.OFFSET_COMMIT, 7, commit).topics[0].partitions[0].error_code
+    found = wire.request(ApiKey.OFFSET_COMMIT, 7, commit).topics[0].partitions[0].error_code
     assert isinstance(found, ErrorCode)
     return found
 
@@ -373,7 +373,7 @@ def test_a_corrupt_coordinator_log_is_reported_with_the_position(tmp_path: Path,
     broker = BrokerProcess(data_dir, settings={"offsets.topic.num.partitions": "1"})
     with broker, Wire(broker.port) as wire:
         wire.create("topic")
-        wire.ask(ApiKey.FIND_COORDINATOR, 4, FindCoordinatorRequest(coordinator_keys=("group",)))
+        wire.request(ApiKey.FIND_COORDINATOR, 4, FindCoordinatorRequest(coordinator_keys=("group",)))
         for offset in range(50):
             assert commit_offset(wire, offset) is ErrorCode.NONE
     (segment,) = (data_dir / "__consumer_offsets-0").glob("*.log")

@@ -57,9 +57,9 @@ def fetch_all(lab: Lab, topic: str) -> list[RecordBatch]:
         offset = batches[-1].last_offset + 1 if batches else 0
         partition = FetchPartition(fetch_offset=offset, partition_max_bytes=2000)
         request = FetchRequest(max_wait_ms=100, topics=(FetchTopic(topic=topic, partitions=(partition,)),))
-        answer = lab.call(ApiKey.FETCH, request, version=12).responses[0].partitions[0]
-        assert answer.error_code is ErrorCode.NONE
-        found = decode_batches(answer.records or b"")
+        response = lab.call(ApiKey.FETCH, request, version=12).responses[0].partitions[0]
+        assert response.error_code is ErrorCode.NONE
+        found = decode_batches(response.records or b"")
         assert found, f"nothing at offset {offset} of {end}"
         batches += found
     return batches
@@ -94,9 +94,9 @@ def test_finds_offsets_by_time(lab: Lab, after_ms: int) -> None:
     request = ListOffsetsRequest(
         replica_id=-1, topics=(ListOffsetsTopic(name=lab.name("plain"), partitions=(wanted,)),)
     )
-    answer = lab.call(ApiKey.LIST_OFFSETS, request).topics[0].partitions[0]
+    response = lab.call(ApiKey.LIST_OFFSETS, request).topics[0].partitions[0]
     first = next(record for record in expected("plain") if record["time"] >= T0_MS + after_ms)
-    assert (answer.offset, answer.timestamp) == (first["offset"], first["time"])
+    assert (response.offset, response.timestamp) == (first["offset"], first["time"])
 
 
 @pytest.mark.parametrize("topic", CONFIGS)

@@ -18,7 +18,7 @@ from ottla._protocol.versions import ApiKey
 from ottla.broker.coordinator.core.partitioning import partition_of
 from ottla.errors import ErrorCode
 from ottla.testing.broker import BrokerFailed, BrokerProcess
-from tests.kit.broken_disk import break_disk, give_back, mend_disk, take_away
+from tests.kit.broken_disk import break_disk, give_back, repair_disk, take_away
 from tests.kit.operating import PATIENT, metrics_page, ottla, partition
 from tests.kit.waiting import wait_until
 from tests.kit.wire import Wire
@@ -65,11 +65,11 @@ def check_that_b_is_out_of_reach(disks: Disks, wire: Wire, placed: dict[str, lis
         assert wire.produce(topic, b"lost").error_code is ErrorCode.KAFKA_STORAGE_ERROR
         assert wire.fetch(topic).error_code is ErrorCode.KAFKA_STORAGE_ERROR
         topics = (MetadataRequestTopic(name=topic),)
-        (seen,) = wire.ask(ApiKey.METADATA, 9, MetadataRequest(topics=topics)).topics[0].partitions
+        (seen,) = wire.request(ApiKey.METADATA, 9, MetadataRequest(topics=topics)).topics[0].partitions
         assert (seen.error_code, seen.leader_id) == (ErrorCode.LEADER_NOT_AVAILABLE, -1)
         assert seen.offline_replicas == seen.replica_nodes
         wanted = DescribeTopicPartitionsRequest(topics=(TopicRequest(name=topic),))
-        (seen,) = wire.ask(ApiKey.DESCRIBE_TOPIC_PARTITIONS, 0, wanted).topics[0].partitions
+        (seen,) = wire.request(ApiKey.DESCRIBE_TOPIC_PARTITIONS, 0, wanted).topics[0].partitions
         assert (seen.leader_id, seen.offline_replicas) == (-1, seen.replica_nodes)
     assert f"count={len(placed['b'])}" in disks.log()
     assert "partition_recreated_empty" not in disks.log()
@@ -97,7 +97,7 @@ def test_partitions_on_a_dead_disk_stay_offline_and_the_rest_is_served(disks: Di
         broker.start()
         with Wire(broker.port) as wire:
             check_that_b_is_out_of_reach(disks, wire, placed)
-            described = wire.ask(ApiKey.DESCRIBE_LOG_DIRS, 4, DescribeLogDirsRequest(topics=None)).results
+            described = wire.request(ApiKey.DESCRIBE_LOG_DIRS, 4, DescribeLogDirsRequest(topics=None)).results
             assert {result.log_dir: result.error_code for result in described} == {
                 str(disks.dirs["a"]): ErrorCode.NONE,
                 str(disks.dirs["b"]): ErrorCode.KAFKA_STORAGE_ERROR,
@@ -108,7 +108,7 @@ def test_partitions_on_a_dead_disk_stay_offline_and_the_rest_is_served(disks: Di
             wire.delete(placed["b"].pop())
         assert "log_dir_offline" in disks.log()
         broker.terminate()
-        mend_disk(disks.disks["b"])
+        repair_disk(disks.disks["b"])
         broker.start()
         with Wire(broker.port) as wire:
             check_that_all_is_there(wire, placed)
@@ -151,7 +151,7 @@ def test_a_coordinator_on_a_dead_disk_is_unavailable(disks: Disks) -> None:
 
     def find(wire: Wire) -> dict[str, ErrorCode]:
         request = FindCoordinatorRequest(coordinator_keys=tuple(groups))
-        found = wire.ask(ApiKey.FIND_COORDINATOR, 4, request).coordinators
+        found = wire.request(ApiKey.FIND_COORDINATOR, 4, request).coordinators
         return {coordinator.key: coordinator.error_code for coordinator in found}
 
     with broker:
@@ -170,7 +170,7 @@ def test_a_coordinator_on_a_dead_disk_is_unavailable(disks: Disks) -> None:
                 for group in groups
             }
         broker.terminate()
-        mend_disk(disks.disks["b"])
+        repair_disk(disks.disks["b"])
         broker.start()
         with Wire(broker.port) as wire:
             assert set(find(wire).values()) == {ErrorCode.NONE}
@@ -232,7 +232,7 @@ def test_a_topic_recreated_while_its_disk_was_offline_is_the_new_one(disks: Disk
             wire.create(again)
             assert wire.produce(again, b"new").error_code is ErrorCode.NONE
         broker.terminate()
-        mend_disk(disks.disks["b"])
+        repair_disk(disks.disks["b"])
         for _ in range(2):
             broker.start()
             with Wire(broker.port) as wire:
@@ -266,7 +266,7 @@ def test_startup_fails_without_the_metadata(disks: Disks) -> None:
         break_disk(disks.disks["a"])
         with pytest.raises(BrokerFailed, match="symbolic links"):
             broker.start()
-        mend_disk(disks.disks["a"])
+        repair_disk(disks.disks["a"])
         broker.start()
         with Wire(broker.port) as wire:
             for topic in (*placed["a"], *placed["b"]):
@@ -350,7 +350,7 @@ def test_the_loss_of_one_partition_is_accepted_and_its_old_copy_becomes_a_stray(
             assert wire.produce(lost, b"new").error_code is ErrorCode.NONE
             assert wire.produce(kept, b"new").error_code is ErrorCode.KAFKA_STORAGE_ERROR
         broker.terminate()
-        mend_disk(disks.disks["b"])
+        repair_disk(disks.disks["b"])
         broker.start()
         with Wire(broker.port) as wire:
             assert (wire.values(lost), wire.values(kept)) == ([b"new"], [kept.encode()])

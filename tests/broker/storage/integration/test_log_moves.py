@@ -41,13 +41,13 @@ def move(broker: BrokerProcess, topic: str, to: str, version: int = 2) -> ErrorC
         dirs=(AlterReplicaLogDir(path=str(broker.data_dir.with_name(to)), topics=topics),)
     )
     with Wire(broker.port) as wire:
-        return wire.ask(ApiKey.ALTER_REPLICA_LOG_DIRS, version, request).results[0].partitions[0].error_code
+        return wire.request(ApiKey.ALTER_REPLICA_LOG_DIRS, version, request).results[0].partitions[0].error_code
 
 
 def places(broker: BrokerProcess, topic: str) -> dict[str, bool]:
     """The directories that hold a topic's partition, and whether that is a future replica."""
     with Wire(broker.port) as wire:
-        results = wire.ask(ApiKey.DESCRIBE_LOG_DIRS, 4, DescribeLogDirsRequest(topics=None)).results
+        results = wire.request(ApiKey.DESCRIBE_LOG_DIRS, 4, DescribeLogDirsRequest(topics=None)).results
     return {Path(r.log_dir).name: t.partitions[0].is_future_key for r in results for t in r.topics if t.name == topic}
 
 

@@ -35,7 +35,7 @@ WORST_S = 1.0
 STALL_S = 3.0
 STOP_S = 10.0
 """The time to close everything else. Threads that are blocked on the disk are abandoned meanwhile."""
-GIVE_UP_S = 30.0
+TIMEOUT_S = 30.0
 CLEAN = ".kafka_cleanshutdown"
 HELD_UP_S = 6.0
 """Longer than a metadata update waits for a stalled disk (at most twice `STALL_TIMEOUT_S`)."""
@@ -90,21 +90,21 @@ def commit(wire: Wire, number: int) -> None:
     request = OffsetCommitRequest(
         group_id="g", topics=(OffsetCommitRequestTopic(name="__consumer_offsets", partitions=(wanted,)),)
     )
-    answer = wire.ask(ApiKey.OFFSET_COMMIT, 8, request)
-    assert answer.topics[0].partitions[0].error_code is ErrorCode.NONE
+    response = wire.request(ApiKey.OFFSET_COMMIT, 8, request)
+    assert response.topics[0].partitions[0].error_code is ErrorCode.NONE
     heartbeat = HeartbeatRequest(group_id="g", generation_id=1, member_id="nobody")
-    assert wire.ask(ApiKey.HEARTBEAT, 4, heartbeat).error_code is ErrorCode.UNKNOWN_MEMBER_ID
+    assert wire.request(ApiKey.HEARTBEAT, 4, heartbeat).error_code is ErrorCode.UNKNOWN_MEMBER_ID
 
 
-def ask_for_metadata(wire: Wire, number: int) -> None:
-    assert wire.ask(ApiKey.METADATA, 9, MetadataRequest(topics=None)).topics
+def request_metadata(wire: Wire, number: int) -> None:
+    assert wire.request(ApiKey.METADATA, 9, MetadataRequest(topics=None)).topics
 
 
 def test_a_stalled_disk_blocks_only_its_own_partitions(tmp_path: Path, slow_disk: StallingDisk) -> None:
     fast = tmp_path / "data"
     with two_disks(fast, slow_disk.path / "data") as broker, Wire(broker.port) as wire:
         topics = create_on_both(wire, fast, slow_disk.path / "data")
-        steady = [Repeating(broker, act) for act in (produce(topics["fast"]), commit, ask_for_metadata)]
+        steady = [Repeating(broker, act) for act in (produce(topics["fast"]), commit, request_metadata)]
         stalled = Repeating(broker, produce(topics["slow"]))
         for thread in (*steady, stalled):
             thread.start()
@@ -113,7 +113,7 @@ def test_a_stalled_disk_blocks_only_its_own_partitions(tmp_path: Path, slow_disk
         began_s = time.monotonic()
         before = len(stalled.waits_s)
         time.sleep(STALL_S)
-        assert wire.ask(ApiKey.DESCRIBE_LOG_DIRS, 4, DescribeLogDirsRequest(topics=None)).results
+        assert wire.request(ApiKey.DESCRIBE_LOG_DIRS, 4, DescribeLogDirsRequest(topics=None)).results
         assert len(stalled.waits_s) <= before + 1
         slow_disk.go_on()
         time.sleep(0.5)
@@ -166,7 +166,7 @@ def unreadable_disk(slow_disk: StallingDisk) -> Iterator[UnreadableDisk]:
         disk.go_on()
 
 
-def forget(directory: Path) -> None:
+def evict_pages(directory: Path) -> None:
     """Evict the files of a directory from the page cache."""
     for path in directory.iterdir():
         with path.open("rb") as file:
@@ -184,12 +184,12 @@ def test_an_unreadable_disk_blocks_only_its_readers(
         for _ in range(20):
             assert wire.produce_batch(topics["slow"], large).error_code is ErrorCode.NONE
         produce(topics["fast"])(wire, 0)
-        forget(slow / f"{topics['slow']}-0")
+        evict_pages(slow / f"{topics['slow']}-0")
 
         def read_fast(wire: Wire, _number: int) -> None:
             assert wire.fetch(topics["fast"], 0).records
 
-        steady = [Repeating(broker, act) for act in (produce(topics["fast"]), read_fast, commit, ask_for_metadata)]
+        steady = [Repeating(broker, act) for act in (produce(topics["fast"]), read_fast, commit, request_metadata)]
         read: list[bytes] = []
         reader = threading.Thread(target=lambda: read.extend(read_all(broker, topics["slow"], 20)))
         for thread in steady:
@@ -245,14 +245,14 @@ def test_topics_are_created_and_deleted_while_a_disk_stalls(tmp_path: Path, slow
                 thread.start()
                 # Start the deletion first, then each creation once the previous request has completed or is blocked.
                 thread.join(HELD_UP_S if number else 0.2)
-            answered = {name for name in made if name != "deleted"}
+            served = {name for name in made if name != "deleted"}
             assert "deleted" not in made
-            assert len(answered) >= 2, f"only {made} of four topics within {time.monotonic() - began_s:.1f} s"
-            assert all((fast / f"{name}-0").exists() for name in answered)
-            metadata = wire.ask(ApiKey.METADATA, 9, MetadataRequest(topics=None))
-            assert answered <= {topic.name for topic in metadata.topics}
+            assert len(served) >= 2, f"only {made} of four topics within {time.monotonic() - began_s:.1f} s"
+            assert all((fast / f"{name}-0").exists() for name in served)
+            metadata = wire.request(ApiKey.METADATA, 9, MetadataRequest(topics=None))
+            assert served <= {topic.name for topic in metadata.topics}
             assert topics["slow"] not in {topic.name for topic in metadata.topics}
-            for name in answered:
+            for name in served:
                 batch = build_batch([(None, b"v", int(time.time() * 1000), ())])
                 assert wire.produce_batch(name, batch).error_code is ErrorCode.NONE
         finally:
@@ -289,7 +289,7 @@ def test_shutdown_completes_while_a_disk_stalls(tmp_path: Path, slow_disk: Stall
                 with pytest.raises(ConnectionRefusedError):
                     Wire(broker.port)
                 # The kernel does not remove a process while one of its threads waits for a disk.
-                wait_until(lambda: is_over(broker.pid), timeout_s=GIVE_UP_S)
+                wait_until(lambda: is_over(broker.pid), timeout_s=TIMEOUT_S)
             finally:
                 slow_disk.go_on()
         assert broker.terminate() == 1
@@ -326,7 +326,7 @@ def test_shutdown_completes_while_the_metadata_disk_stalls(tmp_path: Path, slow_
                 time.sleep(0.3)
                 os.kill(broker.pid, signal.SIGTERM)
                 wait_until((fast / CLEAN).exists, timeout_s=STOP_S)
-                wait_until(lambda: is_over(broker.pid), timeout_s=GIVE_UP_S)
+                wait_until(lambda: is_over(broker.pid), timeout_s=TIMEOUT_S)
             finally:
                 slow_disk.go_on()
         assert broker.terminate() == 1
@@ -337,7 +337,7 @@ def test_shutdown_completes_while_the_metadata_disk_stalls(tmp_path: Path, slow_
         broker.start()
         with Wire(broker.port) as wire:
             # The deletion got no response: it may or may not have been persisted.
-            if topic in {found.name for found in wire.ask(ApiKey.METADATA, 9, MetadataRequest(topics=None)).topics}:
+            if topic in {found.name for found in wire.request(ApiKey.METADATA, 9, MetadataRequest(topics=None)).topics}:
                 assert wire.values(topic) == [b"0"]
             wire.create("more")
             produce("more")(wire, 0)
@@ -368,10 +368,10 @@ def test_startup_can_be_interrupted_while_a_disk_stalls(tmp_path: Path, slow_dis
     try:
         wait_until(lambda: waits_for_disk(broker.pid), timeout_s=STOP_S)
         os.kill(broker.pid, signal.SIGTERM)
-        wait_until(lambda: is_over(broker.pid), timeout_s=GIVE_UP_S)
+        wait_until(lambda: is_over(broker.pid), timeout_s=TIMEOUT_S)
     finally:
         slow_disk.go_on()
-    starting.join(GIVE_UP_S)
+    starting.join(TIMEOUT_S)
     assert len(failures) == 1
     assert broker.terminate() == 1
     said = broker.output_path.read_text().removeprefix(before)
@@ -404,7 +404,7 @@ def two_disks(first: Path, second: Path) -> BrokerProcess:
 
 def create_on_both(wire: Wire, fast: Path, slow: Path) -> dict[str, str]:
     """Create one topic on each disk, and return their names by disk. The group's partition is on the fast one."""
-    wire.ask(ApiKey.FIND_COORDINATOR, 4, FindCoordinatorRequest(coordinator_keys=("g",)))
+    wire.request(ApiKey.FIND_COORDINATOR, 4, FindCoordinatorRequest(coordinator_keys=("g",)))
     assert (fast / "__consumer_offsets-0").exists()
     found: dict[str, str] = {}
     for n in range(4):

@@ -44,8 +44,8 @@ def test_old_metadata_is_served_and_written_into_snapshots_again(left_by_kafka: 
     settings = {"metadata.log.max.record.bytes.between.snapshots": "1"}
     with BrokerProcess(left_by_kafka, settings=settings) as broker:
         with Wire(broker.port) as wire:
-            answer = wire.ask(ApiKey.METADATA, 12, MetadataRequest(topics=None))
-            assert [(topic.name, topic.partitions[0].leader_id) for topic in answer.topics] == [("kept", 1)]
+            response = wire.request(ApiKey.METADATA, 12, MetadataRequest(topics=None))
+            assert [(topic.name, topic.partitions[0].leader_id) for topic in response.topics] == [("kept", 1)]
         wait_until(lambda: snapshots(left_by_kafka)[-1].name != theirs.name, timeout_s=10)
     ours = snapshots(left_by_kafka)[-1]
     assert ours.name != theirs.name
@@ -97,7 +97,7 @@ def test_unread_log_output_does_not_block_the_broker(tmp_path: Path) -> None:
         assert broker.stdout is not None
         port = int(broker.stdout.readline().rsplit(":", 1)[1])
         with Wire(port) as wire:
-            assert wire.ask(ApiKey.METADATA, 12, MetadataRequest(topics=None)).brokers
+            assert wire.request(ApiKey.METADATA, 12, MetadataRequest(topics=None)).brokers
         broker.terminate()
         assert broker.wait(timeout=30) == 0
     os.close(reader)

@@ -50,12 +50,12 @@ def committed(wire: Wire) -> tuple[int, list[bytes], list[tuple[int, int]]]:
     wanted = FetchTopic(
         topic="t", partitions=(FetchPartition(partition=0, fetch_offset=0, partition_max_bytes=1 << 20),)
     )
-    answer = wire.ask(
+    response = wire.request(
         ApiKey.FETCH,
         12,
         FetchRequest(max_wait_ms=0, min_bytes=0, max_bytes=1 << 20, isolation_level=1, topics=(wanted,)),
     )
-    (partition,) = answer.responses[0].partitions
+    (partition,) = response.responses[0].partitions
     values = [
         value or b""
         for b in decode_batches(partition.records or b"")
@@ -68,28 +68,28 @@ def committed(wire: Wire) -> tuple[int, list[bytes], list[tuple[int, int]]]:
 
 def latest(wire: Wire, isolation_level: int) -> int:
     wanted = ListOffsetsTopic(name="t", partitions=(ListOffsetsPartition(partition_index=0, timestamp=-1),))
-    answer = wire.ask(
+    response = wire.request(
         ApiKey.LIST_OFFSETS, 7, ListOffsetsRequest(replica_id=-1, isolation_level=isolation_level, topics=(wanted,))
     )
-    offset: int = answer.topics[0].partitions[0].offset
+    offset: int = response.topics[0].partitions[0].offset
     return offset
 
 
 def test_newer_clients_have_their_partitions_added(wire: Wire, table: Table) -> None:
     assert produce(wire, batch(0), batch(0)) == [(ErrorCode.NONE, 0)] * 2
     assert produce(wire, batch(1)) == [(ErrorCode.NONE, 1)]
-    assert table.asked == [("tx", [("t", 0), ("t", 1)], False)]
+    assert table.requested == [("tx", [("t", 0), ("t", 1)], False)]
 
 
 def test_writes_of_older_clients_are_verified_with_the_coordinator(wire: Wire, table: Table) -> None:
     table.members["tx"] = {("t", 1)}
     assert produce(wire, batch(0), batch(0), version=11) == [(ErrorCode.TRANSACTION_ABORTABLE, -1), (ErrorCode.NONE, 0)]
     assert produce(wire, batch(0), version=9) == [(ErrorCode.INVALID_TXN_STATE, -1)]
-    assert [verify_only for _, _, verify_only in table.asked] == [True, True]
+    assert [verify_only for _, _, verify_only in table.requested] == [True, True]
 
 
 @pytest.mark.parametrize(
-    ("answered", "version", "told"),
+    ("responses", "version", "reported"),
     [
         (ErrorCode.PRODUCER_FENCED, 12, ErrorCode.INVALID_PRODUCER_EPOCH),
         (ErrorCode.COORDINATOR_LOAD_IN_PROGRESS, 12, ErrorCode.NOT_ENOUGH_REPLICAS),
@@ -100,18 +100,18 @@ def test_writes_of_older_clients_are_verified_with_the_coordinator(wire: Wire, t
     ],
 )
 def test_coordinator_errors_are_translated_for_producers(
-    wire: Wire, table: Table, answered: ErrorCode, version: int, told: ErrorCode
+    wire: Wire, table: Table, responses: ErrorCode, version: int, reported: ErrorCode
 ) -> None:
-    table.errors = [answered]
-    assert produce(wire, batch(0), version=version)[0][0] is told
+    table.errors = [responses]
+    assert produce(wire, batch(0), version=version)[0][0] is reported
 
 
 def test_pipelined_requests_keep_their_order(wire: Wire, table: Table) -> None:
     for sequence in range(5):
         wire.send(ApiKey.PRODUCE, 12, request(batch(sequence)))
-    answers = [results(wire.receive(ApiKey.PRODUCE, 12)) for _ in range(5)]
-    assert answers == [[(ErrorCode.NONE, i)] for i in range(5)]
-    assert len(table.asked) == 1
+    responses = [results(wire.receive(ApiKey.PRODUCE, 12)) for _ in range(5)]
+    assert responses == [[(ErrorCode.NONE, i)] for i in range(5)]
+    assert len(table.requested) == 1
 
 
 def test_read_committed_consumers_see_only_completed_transactions(wire: Wire) -> None:
@@ -132,14 +132,14 @@ def test_an_open_transaction_stays_open_across_a_restart(data_dir: Path, table: 
         produce(wire, batch(0, value=b"open"))
         assert end(wire, commit=True, epoch=1, transaction_version=2) == [ErrorCode.NONE]
         produce(wire, batch(0, epoch=1, value=b"again"))
-    table.asked.clear()
+    table.requested.clear()
     with serving(data_dir, table) as broker, Wire(broker.port) as wire:
         assert committed(wire) == (2, [b"open"], [])
         wanted = DescribeProducersRequest(topics=(TopicRequest(name="t", partition_indexes=(0,)),))
-        (partition,) = wire.ask(ApiKey.DESCRIBE_PRODUCERS, 0, wanted).topics[0].partitions
+        (partition,) = wire.request(ApiKey.DESCRIBE_PRODUCERS, 0, wanted).topics[0].partitions
         assert [(p.producer_epoch, p.current_txn_start_offset) for p in partition.active_producers] == [(1, 2)]
         assert produce(wire, batch(1, epoch=1)) == [(ErrorCode.NONE, 3)]
-        assert table.asked == [], "it is open: nobody needs to be asked"
+        assert table.requested == [], "it is open: nobody needs to be asked"
         assert end(wire, commit=True, epoch=1, transaction_version=2) == [ErrorCode.INVALID_PRODUCER_EPOCH]
         assert end(wire, commit=False, epoch=2, transaction_version=2) == [ErrorCode.NONE]
         assert committed(wire) == (5, [b"open", b"again", b"v"], [(PRODUCER, 2)])

@@ -35,7 +35,7 @@ def wire(data_dir: Path) -> Iterator[Wire]:
 
 
 def state(wire: Wire, name: str) -> str:
-    (found,) = wire.ask(
+    (found,) = wire.request(
         ApiKey.DESCRIBE_TRANSACTIONS, 0, DescribeTransactionsRequest(transactional_ids=(name,))
     ).transaction_states
     return found.transaction_state  # type: ignore[no-any-return]
@@ -112,7 +112,7 @@ def test_a_topic_deleted_during_a_transaction_blocks_nothing(wire: Wire) -> None
     for topic in ("kept", "deleted"):
         assert producer.produce(topic, b"v") is ErrorCode.NONE
     gone = DeleteTopicsRequest(topics=(DeleteTopicState(name="deleted"),), timeout_ms=10_000)
-    assert wire.ask(ApiKey.DELETE_TOPICS, 6, gone).responses[0].error_code is ErrorCode.NONE
+    assert wire.request(ApiKey.DELETE_TOPICS, 6, gone).responses[0].error_code is ErrorCode.NONE
     assert producer.end(commit=True) is ErrorCode.NONE
     assert committed_values(wire, "kept", until=2) == [b"v"]
     wait_for_state(wire, "tx", "CompleteCommit")
@@ -129,8 +129,8 @@ def write_marker(
         topics=(WritableTxnMarkerTopic(name=topic, partition_indexes=(0,)),),
         coordinator_epoch=coordinator_epoch,
     )
-    answer = wire.ask(ApiKey.WRITE_TXN_MARKERS, 1, WriteTxnMarkersRequest(markers=(marker,)))
-    assert answer.markers[0].topics[0].partitions[0].error_code is ErrorCode.NONE, answer
+    response = wire.request(ApiKey.WRITE_TXN_MARKERS, 1, WriteTxnMarkersRequest(markers=(marker,)))
+    assert response.markers[0].topics[0].partitions[0].error_code is ErrorCode.NONE, response
 
 
 def test_a_commit_is_complete_when_no_partition_has_it_open(wire: Wire) -> None:
@@ -155,7 +155,7 @@ def test_a_downgrade_cannot_raise_the_feature_level(wire: Wire) -> None:
     def update(level: int, kind: int) -> ErrorCode:
         wanted = FeatureUpdateKey(feature="transaction.version", max_version_level=level, upgrade_type=kind)
         request = UpdateFeaturesRequest(timeout_ms=10_000, feature_updates=(wanted,))
-        return wire.ask(ApiKey.UPDATE_FEATURES, 2, request).error_code  # type: ignore[no-any-return]
+        return wire.request(ApiKey.UPDATE_FEATURES, 2, request).error_code  # type: ignore[no-any-return]
 
     assert update(0, kind=2) is ErrorCode.NONE
     for kind in (2, 3):
@@ -166,14 +166,14 @@ def test_a_downgrade_cannot_raise_the_feature_level(wire: Wire) -> None:
 def test_the_feature_level_is_respected(wire: Wire) -> None:
     wire.create("t")
     old = FeatureUpdateKey(feature="transaction.version", max_version_level=0, upgrade_type=2)
-    lowered = wire.ask(ApiKey.UPDATE_FEATURES, 1, UpdateFeaturesRequest(timeout_ms=10_000, feature_updates=(old,)))
+    lowered = wire.request(ApiKey.UPDATE_FEATURES, 1, UpdateFeaturesRequest(timeout_ms=10_000, feature_updates=(old,)))
     assert lowered.error_code is ErrorCode.NONE, lowered
     silent = TransactionalProducer(wire, "tx", timeout_ms=200).init()
     assert silent.produce("t", b"v") is ErrorCode.NONE
     assert not committed_values(wire, "t", until=2)
     assert TransactionalProducer(wire, "tx").init().epoch == 2, "one to fence, one to begin"
     again = FeatureUpdateKey(feature="transaction.version", max_version_level=2, upgrade_type=1)
-    raised = wire.ask(ApiKey.UPDATE_FEATURES, 1, UpdateFeaturesRequest(timeout_ms=10_000, feature_updates=(again,)))
+    raised = wire.request(ApiKey.UPDATE_FEATURES, 1, UpdateFeaturesRequest(timeout_ms=10_000, feature_updates=(again,)))
     assert raised.error_code is ErrorCode.NONE, raised
     producer = TransactionalProducer(wire, "tx").init()
     assert producer.produce("t", b"w") is ErrorCode.NONE

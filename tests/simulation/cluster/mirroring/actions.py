@@ -15,7 +15,7 @@ from ottla._protocol.messages.delete_topics import DeleteTopicsRequest
 from ottla._protocol.messages.metadata import MetadataRequest
 from ottla._protocol.versions import ApiKey
 from ottla.errors import ErrorCode
-from tests.simulation.cluster import troubles
+from tests.simulation.cluster import faults
 from tests.simulation.cluster.clients import Client
 from tests.simulation.cluster.mirroring.command import HOST
 from tests.simulation.cluster.mirroring.workload import (
@@ -40,8 +40,8 @@ TOPICS: Final = {
     UNSTABLE[0]: {"flush.messages": "1000000"},
 }
 FAULTS: Final = (
-    *(troubles.kill, troubles.kill_while_writing, troubles.stop, troubles.freeze, troubles.keep_python_busy),
-    *(troubles.isolate, troubles.cut_one_link, troubles.reset_connections, troubles.stall_disk),
+    *(faults.kill, faults.kill_while_writing, faults.stop, faults.freeze, faults.keep_python_busy),
+    *(faults.isolate, faults.cut_one_link, faults.reset_connections, faults.stall_disk),
 )
 """None of them loses a record."""
 DURATIONS_S: Final = (0.2, 1, 3)
@@ -53,14 +53,16 @@ async def _create(client: Client, name: str, **more: str) -> None:
     request = CreateTopicsRequest(topics=(topic,), timeout_ms=1_500)
     outcomes = ErrorCode.TOPIC_ALREADY_EXISTS, ErrorCode.INVALID_REPLICATION_FACTOR
     while (
-        await client.ask(None, ApiKey.CREATE_TOPICS, 7, request, lambda all: all.topics[0], outcomes)
+        await client.request(None, ApiKey.CREATE_TOPICS, 7, request, lambda all: all.topics[0], outcomes)
     ).error_code is outcomes[1]:
         await client.rest(0.4)
 
 
 async def _wait_formed(client: Client) -> None:
     request = MetadataRequest(topics=())
-    while len((metadata := await client.ask(None, ApiKey.METADATA, 9, request)).brokers) < len(client.world.brokers):
+    while len((metadata := await client.request(None, ApiKey.METADATA, 9, request)).brokers) < len(
+        client.world.brokers
+    ):
         await client.rest(0.2)
     client.world.cluster_id = metadata.cluster_id
 
@@ -84,7 +86,7 @@ async def delete_topic(client: Client, name: str) -> None:
     client.world.tell("OPERATOR deletes", name)
     request = DeleteTopicsRequest(topic_names=(name,), timeout_ms=1_500)
     outcomes = (ErrorCode.UNKNOWN_TOPIC_OR_PARTITION,)
-    await client.ask(None, ApiKey.DELETE_TOPICS, 5, request, lambda all: all.responses[0], outcomes)
+    await client.request(None, ApiKey.DELETE_TOPICS, 5, request, lambda all: all.responses[0], outcomes)
 
 
 def _running(cluster: Cluster) -> list[Node]:
@@ -114,7 +116,7 @@ async def kill_target_leader(world: MirrorWorld) -> None:
     at = world.random.choice((PLAIN, TRANSACTIONAL))
     for node in _running(world.target):
         if world.judge.leads(node, at):
-            troubles.kill_while_writing(cast("Any", world.target), node, 0)
+            faults.kill_while_writing(cast("Any", world.target), node, 0)
 
 
 async def fail_target_power(world: MirrorWorld) -> None:
@@ -181,7 +183,7 @@ async def delete_source_records(world: MirrorWorld) -> None:
         offset = await client.latest_offset(at)
         offset = world.random.choice((offset, world.random.randint(0, offset)))
         topic = DeleteRecordsTopic(name=at[0], partitions=(DeleteRecordsPartition(partition_index=0, offset=offset),))
-        await client.ask(at, ApiKey.DELETE_RECORDS, 2, DeleteRecordsRequest(topics=(topic,), timeout_ms=1_500))
+        await client.request(at, ApiKey.DELETE_RECORDS, 2, DeleteRecordsRequest(topics=(topic,), timeout_ms=1_500))
 
     await world.source.as_client("admin", delete)
 
@@ -191,7 +193,7 @@ async def add_source_partition(world: MirrorWorld) -> None:
         topic = CreatePartitionsTopic(name=PLAIN[0], count=2, assignments=None)
         request = CreatePartitionsRequest(topics=(topic,), timeout_ms=1_500)
         outcomes = ErrorCode.INVALID_PARTITIONS, ErrorCode.INVALID_REPLICATION_FACTOR
-        result = await client.ask(None, ApiKey.CREATE_PARTITIONS, 3, request, lambda all: all.results[0], outcomes)
+        result = await client.request(None, ApiKey.CREATE_PARTITIONS, 3, request, lambda all: all.results[0], outcomes)
         world.plain_partitions = world.plain_partitions if result.error_code is outcomes[1] else 2
 
     await world.source.as_client("admin", add)
@@ -200,7 +202,7 @@ async def add_source_partition(world: MirrorWorld) -> None:
 async def delete_copy(world: MirrorWorld) -> None:
     """The command creates it again with the same id, perhaps while a replica of the earlier copy is away."""
     if len(world.target.nodes) > 1:
-        world.random.choice((troubles.kill, troubles.isolate))(cast("Any", world.target), world.target.nodes[-1], 3)
+        world.random.choice((faults.kill, faults.isolate))(cast("Any", world.target), world.target.nodes[-1], 3)
     await world.target.as_client("admin", delete_topic, world.random.choice((COMPACTED, UNSTABLE))[0])
 
 
@@ -212,7 +214,7 @@ async def reassign_copy(world: MirrorWorld) -> None:
         wanted = (reassignments.ReassignablePartition(partition_index=0, replicas=replicas),)
         topics = (reassignments.ReassignableTopic(name=name, partitions=wanted),)
         request = reassignments.AlterPartitionReassignmentsRequest(topics=topics, timeout_ms=1_500)
-        await client.ask(None, ApiKey.ALTER_PARTITION_REASSIGNMENTS, 0, request)
+        await client.request(None, ApiKey.ALTER_PARTITION_REASSIGNMENTS, 0, request)
 
     await world.target.as_client("admin", reassign)
 

@@ -56,10 +56,10 @@ class _Network(Network):
             address: Any = partial(tuple, (f"node{chosen}", 9092))
             peer = self._peers[key] = Peer(chosen, address)
             self._nursery.start_soon(peer.run)
-        is_answered = False
+        has_response = False
         try:
             response = await peer.request(api, message, version=version_max, timeout_s=TIMEOUT_MS / 1000)
-            is_answered = True
+            has_response = True
             return response
         except KafkaError as error:
             if peer.connection is not None:
@@ -67,7 +67,7 @@ class _Network(Network):
             self._on_lost(node_id, lost := ConnectionLost(str(error)))
             raise lost from None
         finally:
-            self._bootstrap_id = self._bootstrap_id if is_answered or chosen != self._bootstrap_id else None
+            self._bootstrap_id = self._bootstrap_id if has_response or chosen != self._bootstrap_id else None
 
 
 def connect(cluster: Cluster, nursery: trio.Nursery) -> Admin:

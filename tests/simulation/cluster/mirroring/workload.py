@@ -44,7 +44,7 @@ async def produce_plainly(client: Client, at: At, value: str, accepted: tuple[Er
     batch = build_batch([(value.encode(), value.encode(), wall_ms(), ())], compression="lz4")
     data = TopicProduceData(name=at[0], partition_data=(PartitionProduceData(index=at[1], records=batch),))
     request = ProduceRequest(acks=-1, timeout_ms=1_500, topic_data=(data,))
-    return await client.ask(
+    return await client.request(
         at, ApiKey.PRODUCE, 12, request, lambda all: all.responses[0].partition_responses[0], accepted
     )
 
@@ -89,7 +89,7 @@ async def write_compacted(client: Client) -> None:
 async def write_unstable(client: Client) -> None:
     world = root(client)
     while world.is_writing:
-        client.forget_epochs()
+        client.clear_epochs()
         with trio.move_on_after(1):
             await produce_plainly(client, UNSTABLE, *values(1))
         await client.rest(0.4)
@@ -106,7 +106,9 @@ async def commit_offsets(client: Client) -> None:
         )
         topic = offset_commit.OffsetCommitRequestTopic(name=at[0], partitions=(partition,))
         request = offset_commit.OffsetCommitRequest(group_id=GROUP_ID, topics=(topic,))
-        await client.ask((GROUP, GROUP_ID), ApiKey.OFFSET_COMMIT, 8, request, lambda all: all.topics[0].partitions[0])
+        await client.request(
+            (GROUP, GROUP_ID), ApiKey.OFFSET_COMMIT, 8, request, lambda all: all.topics[0].partitions[0]
+        )
         await client.rest(0.8)
 
 
@@ -118,7 +120,7 @@ async def committed(client: Client, at: At) -> tuple[int, int, str | None]:
     def part(response: Any) -> Any:
         return response.topics[0].partitions[0] if response.error_code is ErrorCode.NONE else response
 
-    found = await client.ask((GROUP, GROUP_ID), ApiKey.OFFSET_FETCH, 7, request, part)
+    found = await client.request((GROUP, GROUP_ID), ApiKey.OFFSET_FETCH, 7, request, part)
     return found.committed_offset, found.committed_leader_epoch, found.metadata
 
 
@@ -138,7 +140,7 @@ async def intrude(client: Client) -> None:
         await client.rest(3)
         await check_group(client)
         with trio.move_on_after(1):
-            client.forget_epochs()
+            client.clear_epochs()
             await produce_plainly(client, PLAIN, *values(1, OF_TARGET.decode()), (ErrorCode.POLICY_VIOLATION,))
 
 
@@ -147,7 +149,9 @@ async def epoch_end(client: Client, at: At, epoch: int) -> int:
     wanted = epochs.OffsetForLeaderPartition(partition=at[1], current_leader_epoch=-1, leader_epoch=epoch)
     topic = epochs.OffsetForLeaderTopic(topic=at[0], partitions=(wanted,))
     request = epochs.OffsetForLeaderEpochRequest(topics=(topic,))
-    found = await client.ask(at, ApiKey.OFFSET_FOR_LEADER_EPOCH, 4, request, lambda all: all.topics[0].partitions[0])
+    found = await client.request(
+        at, ApiKey.OFFSET_FOR_LEADER_EPOCH, 4, request, lambda all: all.topics[0].partitions[0]
+    )
     return int(found.end_offset)
 
 
@@ -156,7 +160,7 @@ async def producer_ids(client: Client) -> list[int]:
     found = []
     for node in client.world.brokers:
         client.replica, request = node.node_id, InitProducerIdRequest(transactional_id=None)
-        found.append((await client.ask(PLAIN, ApiKey.INIT_PRODUCER_ID, 4, request)).producer_id)
+        found.append((await client.request(PLAIN, ApiKey.INIT_PRODUCER_ID, 4, request)).producer_id)
     client.replica = None
     return found
 

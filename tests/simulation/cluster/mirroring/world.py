@@ -54,7 +54,7 @@ class Cluster:
     def __init__(self, world: MirrorWorld, ids: range, settings: dict[str, str], on_step: Callable[..., None]) -> None:
         self.root = world
         self.cluster_id: str | None = None
-        self.checks = SimpleNamespace(on_step=on_step, on_told=lambda *_: None)
+        self.checks = SimpleNamespace(on_step=on_step, on_event=lambda *_: None)
         self.reassigned: set[str] = set()
         replicas = {
             "min.insync.replicas": "2" if len(ids) >= 3 else "1",
@@ -168,7 +168,7 @@ class MirrorWorld(logging.Handler):
         self.network.is_calm = False
         for _ in range(self.random.choice((2, 4, 6))):
             action = self.random.choice(self.actions)
-            self.tell("TROUBLE", action.__name__)
+            self.tell("FAULT", action.__name__)
             await action(self)
             await trio.sleep(self.random.choice((0, 0.1, 0.5, 1, 2)))
         await (self._force() if self.is_forced else self._promote(written))
@@ -242,7 +242,7 @@ class MirrorWorld(logging.Handler):
 
     async def _cut_over(self, client: Client) -> None:
         """Move the clients to the target, and compare all its replicas with the source."""
-        described = await client.ask(None, ApiKey.DESCRIBE_MIRRORS, 0, DescribeMirrorsRequest(is_consistent=True))
+        described = await client.request(None, ApiKey.DESCRIBE_MIRRORS, 0, DescribeMirrorsRequest(is_consistent=True))
         promoted = {topic.name: topic for topic in described.topics if topic.is_promoted}
         self.expect(self.is_forced or len(promoted) == len(actions.TOPICS), f"only {list(promoted)} are promoted")
         await self._wait_whole(client)
@@ -294,7 +294,7 @@ class MirrorWorld(logging.Handler):
         """Return the target's replicas once all nodes serve and are in sync."""
         while True:
             with suppress(trio.TooSlowError), trio.fail_after(5):
-                metadata = await client.ask(None, ApiKey.METADATA, 9, MetadataRequest(topics=None))
+                metadata = await client.request(None, ApiKey.METADATA, 9, MetadataRequest(topics=None))
                 partitions = {(t.name, p.partition_index): p for t in metadata.topics for p in t.partitions}
                 is_up = all(node.process and node.process.is_ready for node in self.target.nodes)
                 if is_up and all(len(p.isr_nodes) == len(p.replica_nodes) for p in partitions.values()):

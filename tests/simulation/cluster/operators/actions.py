@@ -44,7 +44,9 @@ class _Admin:
         request = describe_producers.DescribeProducersRequest(
             topics=(describe_producers.TopicRequest(name=at[0], partition_indexes=(at[1],)),)
         )
-        found = await self._client.ask(at, ApiKey.DESCRIBE_PRODUCERS, 0, request, lambda r: r.topics[0].partitions[0])
+        found = await self._client.request(
+            at, ApiKey.DESCRIBE_PRODUCERS, 0, request, lambda r: r.topics[0].partitions[0]
+        )
         return [
             SimpleNamespace(**asdict(each), partition=at, transaction_start_offset=each.current_txn_start_offset)
             for each in found.active_producers
@@ -54,7 +56,7 @@ class _Admin:
     async def send(self, _: int, api: ApiKey, request: write_txn_markers.WriteTxnMarkersRequest) -> Any:
         (topic,) = request.markers[0].topics
         at = topic.name, topic.partition_indexes[0]
-        found = await self._client.ask(at, api, 1, request, lambda r: r.markers[0].topics[0].partitions[0])
+        found = await self._client.request(at, api, 1, request, lambda r: r.markers[0].topics[0].partitions[0])
         return SimpleNamespace(markers=[SimpleNamespace(topics=[SimpleNamespace(partitions=[found])])])
 
     async def list_offsets(self, wanted: Iterable[TopicPartition]) -> dict[TopicPartition, Any]:
@@ -74,7 +76,7 @@ class _Admin:
             )
             topic = offset_commit.OffsetCommitRequestTopic(name=at[0], partitions=(partition,))
             request = offset_commit.OffsetCommitRequest(group_id=group_id, topics=(topic,))
-            await self._client.ask(
+            await self._client.request(
                 (GROUP, group_id), ApiKey.OFFSET_COMMIT, 8, request, lambda r: r.topics[0].partitions[0]
             )
 

@@ -31,8 +31,8 @@ from ottla.broker.clock import wall_ms
 from ottla.broker.config import ResourceType
 from ottla.errors import ErrorCode
 from tests.simulation.cluster.clients import At, Client, OutOfRange, TransactionEnded
+from tests.simulation.cluster.faults import elect_preferred_leaders
 from tests.simulation.cluster.loop import PROCESS, Process
-from tests.simulation.cluster.troubles import elect_preferred_leaders
 
 if TYPE_CHECKING:
     from tests.simulation.cluster.operators.world import Cluster
@@ -197,7 +197,7 @@ class Workload:
             return response.topics[0]
 
         client.replica = self._cluster.nodes[0].node_id
-        described = await client.ask(
+        described = await client.request(
             (name, 0), ApiKey.METADATA, 12, request, part, [ErrorCode.UNKNOWN_TOPIC_OR_PARTITION]
         )
         client.replica = None
@@ -213,9 +213,9 @@ class Workload:
         request = CreateTopicsRequest(topics=(topic,), timeout_ms=1_500)
         accepted = ErrorCode.TOPIC_ALREADY_EXISTS, ErrorCode.INVALID_REPLICATION_FACTOR
         while (described := await self._describe(client, name)).error_code is not ErrorCode.NONE:
-            await client.ask(None, ApiKey.CREATE_TOPICS, 7, request, lambda response: response.topics[0], accepted)
+            await client.request(None, ApiKey.CREATE_TOPICS, 7, request, lambda response: response.topics[0], accepted)
             await client.rest(0.1)
-        client.forget_epochs()
+        client.clear_epochs()
         if not self._is_fenced:
             self.topics[name] = Topic(described.topic_id, is_local_whole=is_whole)
         return described
@@ -223,14 +223,14 @@ class Workload:
     async def _delete(self, client: Client, topic_id: uuid.UUID | None) -> None:
         request = DeleteTopicsRequest(topics=(DeleteTopicState(topic_id=topic_id),), timeout_ms=1_500)
         while topic_id is not None and (await self._describe(client, ORDERS)).topic_id == topic_id:
-            await client.ask(None, ApiKey.DELETE_TOPICS, 6, request)
+            await client.request(None, ApiKey.DELETE_TOPICS, 6, request)
             await client.rest(0.1)
 
     async def _add_partition(self, client: Client, count: int) -> int:
         topic = CreatePartitionsTopic(name=ORDERS, count=count + 1, assignments=None)
         request = CreatePartitionsRequest(topics=(topic,), timeout_ms=1_500)
         while len((await self._describe(client, ORDERS)).partitions) <= count:
-            await client.ask(None, ApiKey.CREATE_PARTITIONS, 3, request)
+            await client.request(None, ApiKey.CREATE_PARTITIONS, 3, request)
             await client.rest(0.1)
         return count
 
@@ -239,7 +239,7 @@ class Workload:
         changes = tuple(configs.AlterableConfig(name=key, value=value) for key, value in settings.items())
         topic = configs.AlterConfigsResource(resource_type=ResourceType.TOPIC, resource_name=name, configs=changes)
         request = configs.IncrementalAlterConfigsRequest(resources=(topic,))
-        await client.ask(None, ApiKey.INCREMENTAL_ALTER_CONFIGS, 1, request, lambda response: response.responses[0])
+        await client.request(None, ApiKey.INCREMENTAL_ALTER_CONFIGS, 1, request, lambda response: response.responses[0])
 
     async def _read(self, client: Client, at: At) -> tuple[int, int, dict[int, str]]:
         """Return the start, the end, and the committed records. That waits for open transactions."""
@@ -302,7 +302,7 @@ class Workload:
         topic = DeleteRecordsTopic(name=name, partitions=(DeleteRecordsPartition(partition_index=0, offset=offset),))
         request = DeleteRecordsRequest(topics=(topic,), timeout_ms=1_500)
         accepted = ErrorCode.OFFSET_OUT_OF_RANGE, ErrorCode.REQUEST_TIMED_OUT
-        result = await client.ask(
+        result = await client.request(
             (name, 0), ApiKey.DELETE_RECORDS, 2, request, lambda r: r.topics[0].partitions[0], accepted
         )
         if result.error_code is ErrorCode.NONE:
@@ -329,7 +329,7 @@ class Workload:
         wanted = reassignments.ReassignablePartition(partition_index=0, replicas=(replicas[-1], *replicas[:-1]))
         topic = reassignments.ReassignableTopic(name=name, partitions=(wanted,))
         request = reassignments.AlterPartitionReassignmentsRequest(topics=(topic,), timeout_ms=1_500)
-        await client.ask(None, ApiKey.ALTER_PARTITION_REASSIGNMENTS, 0, request)
+        await client.request(None, ApiKey.ALTER_PARTITION_REASSIGNMENTS, 0, request)
         await client.rest(1)
         await elect_preferred_leaders(client)
 

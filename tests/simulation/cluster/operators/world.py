@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, Final, NoReturn, cast
 import trio
 
 from ottla._common.logs import LogFormatter
-from tests.simulation.cluster import store, troubles
+from tests.simulation.cluster import faults, store
 from tests.simulation.cluster.loop import PROCESS, Loop
 from tests.simulation.cluster.network import CONTROLLER_PORT, Network
 from tests.simulation.cluster.node import Node, current, replace_the_machine
@@ -40,8 +40,8 @@ OWN_SETTINGS: Final = {
     "log.retention.check.interval.ms": "1000",
 }
 FAULTS: Final = (
-    *(troubles.kill, troubles.kill_while_writing, troubles.fail_power, troubles.stop, troubles.freeze),
-    *(troubles.keep_python_busy, troubles.isolate, troubles.reset_connections, *store.STORE_FAULTS, store.fail_store),
+    *(faults.kill, faults.kill_while_writing, faults.fail_power, faults.stop, faults.freeze),
+    *(faults.keep_python_busy, faults.isolate, faults.reset_connections, *store.STORE_FAULTS, store.fail_store),
 )
 """None of them loses a record, because each write is synced."""
 PROGRESS_S: Final = 60.0
@@ -119,7 +119,7 @@ class OperatedWorld(logging.Handler):
         self.digest = hashlib.sha256()
         self.loop = Loop(self.random, self.fail)
         self.network = Network(self.loop, lambda *event: self.digest.update(event[2]))
-        self.checks = SimpleNamespace(expect=self.expect, on_step=lambda *_: None, on_told=lambda *_: None)
+        self.checks = SimpleNamespace(expect=self.expect, on_step=lambda *_: None, on_event=lambda *_: None)
         self.store = _Store(self, seed)
         self.has_diskless = self.random.random() < 0.7
         is_all_diskless = self.has_diskless and self.random.random() < 0.3
@@ -196,5 +196,5 @@ class OperatedWorld(logging.Handler):
                 return
             if running := [node for node in self.nodes if node.process is not None]:
                 fault, node, duration_s = (self.random.choice(each) for each in (FAULTS, running, DURATIONS_S))  # type: ignore[var-annotated]
-                self.tell("TROUBLE", fault.__name__, node.host, duration_s)
+                self.tell("FAULT", fault.__name__, node.host, duration_s)
                 fault(self, node, duration_s)

@@ -265,8 +265,8 @@ class ReplicationControl:
                 # The request lists this topic both by name and by id. Report one error, and do not delete the topic.
                 if state.name is None:
                     twice = DeleteTopicState(name=topic.name, topic_id=topic.topic_id)
-                    refused_text = "The topic is given by name and by id."
-                    results.append(_deletion_failed(twice, ErrorCode.INVALID_REQUEST, refused_text))
+                    rejection_text = "The topic is given by name and by id."
+                    results.append(_deletion_failed(twice, ErrorCode.INVALID_REQUEST, rejection_text))
                 continue
             to_delete[topic.topic_id] = topic
             results.append(DeletableTopicResult(name=topic.name, topic_id=topic.topic_id))

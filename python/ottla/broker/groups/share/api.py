@@ -92,18 +92,18 @@ class ShareGroupApi:
         self, context: RequestContext, request: DescribeShareGroupOffsetsRequest
     ) -> DescribeShareGroupOffsetsResponse:
         described = []
-        for asked in request.groups:
+        for requested in request.groups:
             await pause()
             try:
                 if not self._is_enabled():
                     raise KafkaError(ErrorCode.UNSUPPORTED_VERSION)
-                group = await self.share_groups.describe_offsets(asked)
+                group = await self.share_groups.describe_offsets(requested)
                 described.append(
                     await self.share_groups.with_deliveries(group) if request.include_deliveries else group
                 )
             except KafkaError as failure:
                 described.append(
-                    DescribeShareGroupOffsetsResponseGroup(group_id=asked.group_id, error_code=failure.code)
+                    DescribeShareGroupOffsetsResponseGroup(group_id=requested.group_id, error_code=failure.code)
                 )
         return DescribeShareGroupOffsetsResponse(groups=tuple(described))
 

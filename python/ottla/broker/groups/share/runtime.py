@@ -105,19 +105,21 @@ class ShareGroups:
 
     # State initialization
 
-    def _start_initializing(self, partition: int, asked: StatesInitializing) -> None:
+    def _start_initializing(self, partition: int, requested: StatesInitializing) -> None:
         if self._nursery is not None:
-            start_unless_stopped(self._nursery, self._initialize_and_report, partition, asked)
+            start_unless_stopped(self._nursery, self._initialize_and_report, partition, requested)
 
-    async def _initialize_and_report(self, partition: int, asked: StatesInitializing) -> None:
+    async def _initialize_and_report(self, partition: int, requested: StatesInitializing) -> None:
         # Prefer -1 where it means the same: the share coordinator recognizes a delayed duplicate only of that.
-        reset = self._image().config(ResourceType.GROUP, asked.group_id).get("share.auto.offset.reset")
+        reset = self._image().config(ResourceType.GROUP, requested.group_id).get("share.auto.offset.reset")
         offsets = {
-            topic_id: dict.fromkeys(topic.partitions, 0 if topic_id in asked.followed and reset != "earliest" else -1)
-            for topic_id, topic in asked.topics.items()
+            topic_id: dict.fromkeys(
+                topic.partitions, 0 if topic_id in requested.followed and reset != "earliest" else -1
+            )
+            for topic_id, topic in requested.topics.items()
         }
-        errors = await self._initialize(asked.group_id, asked.state_epoch, offsets)
-        self._report(partition, asked.group_id, asked.topics, errors)
+        errors = await self._initialize(requested.group_id, requested.state_epoch, offsets)
+        self._report(partition, requested.group_id, requested.topics, errors)
 
     async def _initialize(
         self, group_id: str, state_epoch: int, offsets: Mapping[uuid.UUID, Mapping[int, int]]
@@ -210,7 +212,7 @@ class ShareGroups:
                 group_id, found.topics.keys() - by_topic.keys(), replace(caller, token=token)
             ),
         )
-        answers = [
+        responses = [
             DeleteShareGroupOffsetsResponseTopic(
                 topic_name=topic.name,
                 topic_id=topic_id,
@@ -219,7 +221,7 @@ class ShareGroups:
             )
             for topic_id, topic in found.topics.items()
         ]
-        return DeleteShareGroupOffsetsResponse(responses=(*answers, *found.rejected))
+        return DeleteShareGroupOffsetsResponse(responses=(*responses, *found.rejected))
 
     async def delete_state(self, group_id: str, caller: Caller) -> ErrorCode:
         """Delete the share state, if any, of a group that is being deleted. May raise `KafkaError`."""
@@ -253,19 +255,19 @@ class ShareGroups:
     # Describing offsets
 
     async def describe_offsets(
-        self, asked: DescribeShareGroupOffsetsRequestGroup
+        self, requested: DescribeShareGroupOffsetsRequestGroup
     ) -> DescribeShareGroupOffsetsResponseGroup:
         """Describe a group's offsets in the requested partitions (default: all). May raise `KafkaError`."""
         image = self._image()
         wanted: dict[uuid.UUID, list[int]] = {}
         unknown = []
-        if asked.topics is None:
-            group_id = asked.group_id
+        if requested.topics is None:
+            group_id = requested.group_id
             found = self._groups.runtime.read(
                 self._groups.partition_for(group_id), lambda machine, _: machine.share_states.initialized(group_id)
             )
             wanted = {topic_id: sorted(topic.partitions) for topic_id, topic in found.items()}
-        for topic in asked.topics or ():
+        for topic in requested.topics or ():
             await pause()
             topic_id = image.topic_ids.get(topic.topic_name)
             if topic_id is not None:
@@ -287,7 +289,7 @@ class ShareGroups:
         described: dict[uuid.UUID, list[DescribeShareGroupOffsetsResponsePartition]] = {}
         for part in _in_parts(data):
             await pause()
-            request = ReadShareGroupStateSummaryRequest(group_id=asked.group_id, topics=part)
+            request = ReadShareGroupStateSummaryRequest(group_id=requested.group_id, topics=part)
             for result in (await self._states.read_share_group_state_summary(request)).results:
                 assert result.topic_id is not None
                 name = image.topics[result.topic_id].name
@@ -299,7 +301,7 @@ class ShareGroups:
             )
             for topic_id, of in described.items()
         ]
-        return DescribeShareGroupOffsetsResponseGroup(group_id=asked.group_id, topics=(*topics, *unknown))
+        return DescribeShareGroupOffsetsResponseGroup(group_id=requested.group_id, topics=(*topics, *unknown))
 
     async def with_deliveries(
         self, group: DescribeShareGroupOffsetsResponseGroup

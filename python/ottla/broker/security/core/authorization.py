@@ -18,7 +18,7 @@ from ottla._auth.acl import CLUSTER_NAME, SUPPORTED_OPERATIONS, Operation, Resou
 from ottla._protocol.codec import response_class
 from ottla._protocol.versions import ApiKey
 from ottla.broker.security.core.authorizer import Authorizer, Decision
-from ottla.broker.security.core.rejections import refused, rejected_entries
+from ottla.broker.security.core.rejections import rejected_entries, rejection_response
 from ottla.errors import ErrorCode
 
 TOPIC, GROUP, CLUSTER = ResourceType.TOPIC, ResourceType.GROUP, ResourceType.CLUSTER
@@ -94,7 +94,7 @@ class AuthorizationContext(Struct, kw_only=True):
 
     def refuse(self, request: Any, code: ErrorCode, *, in_full: bool = False) -> Any:
         """Return the response that rejects the whole request."""
-        return refused(self.api, self.version, request, code, _text_of(code), in_full=in_full)
+        return rejection_response(self.api, self.version, request, code, _text_of(code), in_full=in_full)
 
     def nothing(self) -> Any:
         """Return an empty response, for a request with no allowed entries."""

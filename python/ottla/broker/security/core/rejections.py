@@ -60,7 +60,7 @@ _UNKNOWN: Final[Mapping[str, int]] = {"low_watermark": -1, "start_offset": -1, "
 """The "unknown" values for rejected entries, where they differ from the field's default."""
 
 
-def refused(
+def rejection_response(
     api: ApiKey, version: int, request: Any, code: ErrorCode, message: str | None = None, *, in_full: bool = False
 ) -> Any:
     """Build the response that rejects a whole request.

@@ -116,8 +116,8 @@ def describe_topic_partitions(context: AuthorizationContext, request: Any) -> Ve
         )
         return replace(response, topics=topics)
 
-    request, add_refused = each(Operation.DESCRIBE, TOPIC, "topics", name="name")(context, request)
-    return Verdict(request, add_refused if request is None else lambda response: add_refused(finish(response)))
+    request, add_rejected = each(Operation.DESCRIBE, TOPIC, "topics", name="name")(context, request)
+    return Verdict(request, add_rejected if request is None else lambda response: add_rejected(finish(response)))
 
 
 def offset_fetch(context: AuthorizationContext, request: Any) -> Verdict:
@@ -147,17 +147,17 @@ def offset_fetch(context: AuthorizationContext, request: Any) -> Verdict:
             if of.topics is None:
                 topics = tuple(t for t in topics if _may_describe(context, t.name))
             elif group.error_code is ErrorCode.NONE and of.group_id in rejections:
-                topics = (*topics, *_offsets_refused(context, rejections[of.group_id]))
+                topics = (*topics, *_rejected_offsets(context, rejections[of.group_id]))
             groups.append(replace(group, topics=topics))
-        refused_groups = context.reject_entries("groups", denied, ErrorCode.GROUP_AUTHORIZATION_FAILED)
+        rejected_groups = context.reject_entries("groups", denied, ErrorCode.GROUP_AUTHORIZATION_FAILED)
         if response is None:
             response = context.nothing()
-        return replace(response, groups=(*groups, *refused_groups))
+        return replace(response, groups=(*groups, *rejected_groups))
 
     return Verdict(replace(request, groups=tuple(kept)) if kept else None, finish)
 
 
-def _offsets_refused(context: AuthorizationContext, topics: Sequence[Any]) -> tuple[Any, ...]:
+def _rejected_offsets(context: AuthorizationContext, topics: Sequence[Any]) -> tuple[Any, ...]:
     groups = next(f for f in message_shape(context.api, context.version, "response").fields if f.name == "groups")
     assert groups.struct is not None
     code = ErrorCode.TOPIC_AUTHORIZATION_FAILED

@@ -155,7 +155,7 @@ class SharePartition:
         """Whether a write is in flight."""
         self.is_failing = False
         """Whether the last write failed. Nothing is delivered then, because its acknowledgement would be lost."""
-        self.forget_before(start_offset)
+        self.evict_before(start_offset)
 
     @property
     def start_offset(self) -> int:
@@ -251,7 +251,7 @@ class SharePartition:
         self._runs.put(completed(first_offset, last_offset))
         self._changed.append((first_offset, last_offset))
         self.has_changes = True
-        self.forget_before(self.start_offset)
+        self.evict_before(self.start_offset)
 
     def _throttled_size(self, run: Run) -> int | None:
         """Return how many records of a repeatedly redelivered run may be acquired at once, or None for no limit."""
@@ -407,9 +407,9 @@ class SharePartition:
         self.has_changes = True
         return number
 
-    def forget_before(self, log_start_offset: int) -> None:
+    def evict_before(self, log_start_offset: int) -> None:
         """Drop the state of records before the new log start offset."""
-        self._runs.forget_before(log_start_offset)
+        self._runs.evict_before(log_start_offset)
 
     # Timers
 
@@ -479,7 +479,7 @@ class SharePartition:
                     self._runs.put(run := replace(run, state=state, member_id="", deadline_ms=0, change=None))
                     if state is AVAILABLE:
                         self._begin_backoff(run, now_ms)
-        self.forget_before(self._runs.start_offset)
+        self.evict_before(self._runs.start_offset)
         return discarded
 
     def _reverted(self, run: Run, now_ms: int) -> Run:

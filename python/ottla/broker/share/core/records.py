@@ -176,7 +176,7 @@ class Runs:
         self._runs[begin:end], self._lasts[begin:end] = new, lasts
         self.end_offset = self._lasts[-1] + 1 if self._lasts else self.start_offset
 
-    def forget_before(self, offset: int) -> None:
+    def evict_before(self, offset: int) -> None:
         """Advance the start offset, possibly past the end offset, and further if completed records follow."""
         cut = bisect_left(self._lasts, offset)
         rest = self._runs[cut : cut + 1]

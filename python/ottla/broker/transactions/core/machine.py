@@ -239,8 +239,8 @@ class TransactionMachine:
         if found is None or error is not ErrorCode.NONE:
             return Outcome().reply(token, error)
         if found.state in PREPARED:
-            asked = transactional_id, producer_id, producer_epoch, partitions, token
-            again = partial(self.add_partitions, *asked, client_version=client_version)
+            requested = transactional_id, producer_id, producer_epoch, partitions, token
+            again = partial(self.add_partitions, *requested, client_version=client_version)
             return self._wait(transactional_id, token, now, again, lambda error: error)
         added = frozenset(partitions)
         if found.state is not TransactionState.ONGOING:

@@ -153,7 +153,7 @@ class ShareSession:
                 old.is_ended, held[place, new.offset] = True, new
         return found
 
-    def forget(self, one: Acquired) -> None:
+    def discard(self, one: Acquired) -> None:
         """Stop holding a record."""
         if not one.is_ended:
             one.is_ended = True
@@ -292,7 +292,7 @@ class ShareSession:
                 if code is ErrorCode.NONE:
                     one.lock_ends_s, one.is_suspect = now_s + self.lock_duration_s, False
                 elif code in MOVED:
-                    self.forget(one)
+                    self.discard(one)
                 elif not code.retriable:  # the lock may still hold: a group can disable renewal
                     one.is_suspect = True
                     if len(records) > 1 and now_s < one.lock_ends_s:  # expired ones would be sent together again
@@ -302,7 +302,7 @@ class ShareSession:
         for place, records in sent.items():
             if not errors or (code := errors.get(place)) is None:
                 for one in records:
-                    self.forget(one)
+                    self.discard(one)
             elif code in MOVED or records[0].lock_ends_s <= now_s or not (code.retriable or len(records) > 1):
                 self._fail(records, code)
             else:
@@ -325,12 +325,12 @@ class ShareSession:
         """Handle the end of the session at the leader, which has released all records."""
         unconfirmed, self.pending, self.renewals, self.epoch = self.pending, [], [], 0
         for one in list(self.held.values()):
-            self.forget(one)
+            self.discard(one)
         self._fail(unconfirmed, code)
 
     def _fail(self, records: list[Acquired], code: ErrorCode) -> None:
         for one in records:
-            self.forget(one)
+            self.discard(one)
         if acknowledged := [one for one in records if one.outcome is not None]:
             self._on_failed(acknowledged, code)
 

@@ -195,13 +195,13 @@ class Subscription:
             if (position := (state := states[at]).position) is not None:
                 offsets[at] = taken or OffsetAndMetadata(position, state.leader_epoch)
         self._uncommitted |= offsets
-        behind = self._unread_positions()
+        unread = self._unread_positions()
         if self.first_unhandled is not None:
-            for at, returned in (offsets | behind).items():
+            for at, returned in (offsets | unread).items():
                 if (first := self.first_unhandled(at)) is not None and first < returned.offset:
-                    behind[at] = OffsetAndMetadata(first)
-        self.mark_uncommitted(behind)  # iteration and handlers advance these offsets without notice
-        return offsets | behind
+                    unread[at] = OffsetAndMetadata(first)
+        self.mark_uncommitted(unread)  # iteration and handlers advance these offsets without notice
+        return offsets | unread
 
     def seek(self, partition: TopicPartition, offset: int, *, leader_epoch: int = -1) -> None:
         """Set a partition's position and drop its buffered records. Raise `KeyError` if it is not assigned."""

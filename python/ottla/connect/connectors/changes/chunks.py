@@ -93,7 +93,7 @@ class Snapshot:
     def read_again(self, table: TableId) -> bool:
         """Have all rows of a table read from now on. Return whether that needs another snapshot of it."""
         self.on_altered(table)
-        self._forget(table)  # an earlier change no longer stands in for its row
+        self._evict(table)  # an earlier change no longer stands in for its row
         waiting = self.scans if self.after is None else self.scans[1:]
         if any(scan.table == table and scan.condition is None for scan in waiting):
             return False
@@ -154,12 +154,12 @@ class Snapshot:
             conditions = [None]
         if first.table in (old, new):
             self.pending = self.after = None
-        self._forget(old, new)
+        self._evict(old, new)
         if new is not None and not any(scan.table == new for scan in self.scans):
             for condition in conditions:
                 self.add(new, condition)
 
-    def _forget(self, *tables: TableId | None) -> None:
+    def _evict(self, *tables: TableId | None) -> None:
         self._changed = OrderedDict(item for item in self._changed.items() if item[0][0] not in tables)
 
     def take(self, reached: int) -> Chunk | None:

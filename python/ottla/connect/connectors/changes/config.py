@@ -82,7 +82,7 @@ def is_listed(name: str, include: str | None, exclude: str | None) -> bool:
 
 @dataclass(frozen=True, kw_only=True)
 class ChangesConfig:
-    refused = (
+    rejected_keys = (
         (r"column\.(mask\.hash|mask\..*|truncate\..*)", _MASK),  # the name of a hash setting ends in its secret salt
         (r"(field|column)\.(in|ex)clude\.list$", _DROP),
         (r"cursor\.pipeline$|skipped\.operations$", _FILTER),

@@ -42,7 +42,7 @@ def _check_urls(urls: tuple[str, ...]) -> str | None:
 
 @dataclass(frozen=True, kw_only=True)
 class HdfsConfig(FilesConfig):
-    refused = (other_security_keys("use ssl.ca and hdfs.delegation.token"),)
+    rejected_keys = (other_security_keys("use ssl.ca and hdfs.delegation.token"),)
     hdfs_url: Annotated[tuple[str, ...], Setting("The NameNodes: http://namenode:9870.", check=_check_urls)]
     hdfs_user: Annotated[str | None, Setting("The HDFS user. Default: the user that runs the worker.")] = None
     hdfs_delegation_token: Annotated[Secret | None, Setting("The delegation token for a cluster with Kerberos.")] = None

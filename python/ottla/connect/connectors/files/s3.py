@@ -32,7 +32,7 @@ _REMEDIES: Final = {
 
 @dataclass(frozen=True, kw_only=True)
 class S3Config(FilesConfig):
-    refused = (
+    rejected_keys = (
         (r"s3\.ssea?\..*", "remove it, and set the default encryption of the bucket"),
         other_security_keys("use aws.access.key.id and aws.secret.access.key, or the worker's AWS_* variables"),
     )

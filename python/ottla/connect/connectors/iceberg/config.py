@@ -29,7 +29,7 @@ def _check_topics(topics: tuple[str, ...]) -> str | None:
 
 @dataclass(frozen=True, kw_only=True)
 class IcebergConfig:
-    refused = (other_security_keys("use aws.access.key.id, catalog.bearer.auth.* and catalog.ssl.truststore.*"),)
+    rejected_keys = (other_security_keys("use aws.access.key.id, catalog.bearer.auth.* and catalog.ssl.truststore.*"),)
     topics: Annotated[tuple[str, ...], Setting("The topic.", check=_check_topics)]
     location: Annotated[
         str,

@@ -285,7 +285,9 @@ class IcebergTask(TopicSinkTask[IcebergConfig]):
             part = layout.part({name for change in omitting for name in change.omitted})
             keys = {key for change in omitting for key in (change.key or b"", *rows.old_keys(change.record))}
             kept = (each for each in self._moved.items() if each[0] in keys)
-            moved: dict[rows.Move, Any] = {(old, new): _table([row], part) for old, (row, news) in kept for new in news}
+            moved: dict[rows.Move, Any] = {
+                (old, new): _table([row], part) for old, (row, new_keys) in kept for new in new_keys
+            }
             batch = rows.with_earlier_values(batch, changes, self._rows(keys, part), moved)
         self._layout, deletions = layout, [change.row is None for change in changes]
         self._buffer.add(Rows(batch, layout), deletions if self.config.upsert else None)

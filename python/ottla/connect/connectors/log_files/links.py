@@ -22,20 +22,20 @@ def target_of(path: str) -> str:
     return path
 
 
-def _resolve(path: str, beside: str) -> tuple[os.stat_result, set[int]]:
+def _resolve(path: str, sibling: str) -> tuple[os.stat_result, set[int]]:
     """Return the status of a file, and the owners of the links on the way. Descriptors rule out a swap in between.
 
     Args:
         path: The path to follow.
-        beside: The name of an earlier file in the folder where `path` ends. If given, that file is meant.
+        sibling: The name of an earlier file in the folder where `path` ends. If given, that file is meant.
     """
     names, owners = list(reversed(path.split("/"))), list[int]()
     directory = os.open("/" if path.startswith("/") else ".", _DIRECTORY)
     try:
         while len(owners) <= _LINKS_MAX:
             name = names.pop() or "."
-            if beside and not names and not _is_link(name, directory) and precedes(beside, name):
-                return os.lstat(beside, dir_fd=directory), set(owners)
+            if sibling and not names and not _is_link(name, directory) and precedes(sibling, name):
+                return os.lstat(sibling, dir_fd=directory), set(owners)
             status = os.lstat(name, dir_fd=directory)
             if stat.S_ISLNK(status.st_mode):
                 owners.append(status.st_uid)

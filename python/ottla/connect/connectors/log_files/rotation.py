@@ -215,7 +215,7 @@ class Tracker:
                 self._orphans.remove(place)
         self._orphans = [place for place in matching.lost if place not in unlisted]
         if not self._incomplete:  # their content may be in a file that is being compressed
-            self._give_up()
+            self._abandon()
         self._needs_matching = False
 
     def _adopt(self, new: Iterable[LogFile]) -> None:
@@ -229,7 +229,7 @@ class Tracker:
             if file.listed.path != file.log and not file.listed.link and len(found := logs[name_of(file.log)]) == 1:
                 (file.log,) = found
 
-    def _give_up(self) -> None:
+    def _abandon(self) -> None:
         """Drop the positions that fit no file, and report those that had more to read."""
         families, copies = {file.family for file in self._files.values() if file.is_listed}, defaultdict(list)
         for file in self._files.values():

@@ -20,7 +20,7 @@ def matches(patterns: Sequence[str], name: str) -> bool:
 
 @dataclass(frozen=True, kw_only=True)
 class MirrorConfig:
-    refused = (
+    rejected_keys = (
         (r"(topics|groups)\.blacklist$", "use topics.exclude or groups.exclude"),
         (
             r"(source\.)?((consumer|admin)\.)?(security\.protocol|(ssl|sasl)\.[\w.]+)$",

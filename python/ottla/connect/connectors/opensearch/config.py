@@ -45,7 +45,7 @@ _CASE_INSENSITIVE: Final = (
 class OpenSearchConfig:
     is_compatible: ClassVar[bool] = False
     """Whether invalid records and Debezium's times are handled as in Aiven's and Confluent's connectors."""
-    refused = (
+    rejected_keys = (
         (r"(elastic\.https|connection\.ssl)\..*", "use ssl.ca, connection.username and connection.password"),
         (r"(aws|kerberos)\..*", "use connection.username and connection.password"),
         (r"proxy\.host", "set https_proxy in the worker's environment"),

@@ -42,7 +42,7 @@ def _check_start(text: str) -> str | None:
 
 @dataclass(frozen=True, kw_only=True)
 class RedisConfig:
-    refused = (other_tls_keys("redis", "use redis.tls, or rediss:// in redis.uri"),)
+    rejected_keys = (other_tls_keys("redis", "use redis.tls, or rediss:// in redis.uri"),)
     unsupported: ClassVar[Mapping[str, tuple[str, ...]]] = {
         "redis.cacert": (),
         "redis.cluster": ("false",),

@@ -34,7 +34,7 @@ _EVOLVE = Setting("Add missing columns, and widen those that would truncate a va
 
 @dataclass(frozen=True, kw_only=True)
 class JdbcConfig:
-    refused: ClassVar[tuple[tuple[str, str], ...]] = (
+    rejected_keys: ClassVar[tuple[tuple[str, str], ...]] = (
         (r"field\.(in|ex)clude\.list$|fields\.blacklist$", "use fields.whitelist"),
         _OTHER_TLS_KEYS,
     )
@@ -132,7 +132,7 @@ class UpsertConfig(JdbcConfig):
 class DebeziumJdbcConfig(JdbcConfig):
     """The configuration of Debezium's JDBC sink. Its names fill the fields of `JdbcConfig`."""
 
-    refused = ((r"fields\.blacklist$", "use field.exclude.list"), _OTHER_TLS_KEYS)
+    rejected_keys = ((r"fields\.blacklist$", "use field.exclude.list"), _OTHER_TLS_KEYS)
     reports_unknown: ClassVar = True
     unsupported: ClassVar = {
         **dict.fromkeys(("collection.naming.strategy", "table.naming.strategy", "column.naming.strategy"), ()),

@@ -30,7 +30,7 @@ EVICTION_IDLE_S = 1.0
 
 @dataclass(frozen=True, kw_only=True)
 class SyslogConfig:
-    refused = ((SECURITY_KEYS, "remove it, because the syslog source has neither logins nor TLS"),)
+    rejected_keys = ((SECURITY_KEYS, "remove it, because the syslog source has neither logins nor TLS"),)
 
     topic: Annotated[str, Setting("The topic to write to.")]
     host: Annotated[str, Setting("The address to listen on.", check=check_open_host)] = "127.0.0.1"

@@ -178,14 +178,14 @@ class Matching:
             is_possible = (
                 file.length(place.extent) == place.extent
                 if "c" in place.flags
-                else not self._is_beside_source(place, file)
+                else not self._is_next_to_source(place, file)
             )
             if is_possible and not self._is_later(place, file) and self._fits(place, file):
                 self._assign(place, file)
                 return True
         return False
 
-    def _is_beside_source(self, place: Place, file: File) -> bool:
+    def _is_next_to_source(self, place: Place, file: File) -> bool:
         """Return whether a file was compressed from one that is still there, and so takes only that one's position."""
         source = self._by_path.get(uncompressed(file.listed.path), file)
         return source is not file and "z" not in place.flags and _begins_with(source, file)

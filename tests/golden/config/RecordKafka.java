@@ -1,5 +1,5 @@
 // Prints the definitions of Apache Kafka's configuration as definitions.json has them:
-// java -cp "KAFKA/lib/*" tests/golden/config/AskKafka.java > tests/golden/config/definitions.json
+// java -cp "KAFKA/lib/*" tests/golden/config/RecordKafka.java > tests/golden/config/definitions.json
 
 import com.fasterxml.jackson.databind.ObjectMapper;
 import java.util.ArrayList;
@@ -10,7 +10,7 @@ import java.util.Map;
 import java.util.TreeMap;
 import org.apache.kafka.common.config.ConfigDef;
 
-public class AskKafka {
+public class RecordKafka {
     static final ObjectMapper JSON = new ObjectMapper();
 
     public static void main(String[] args) throws Exception {

@@ -42,7 +42,7 @@ def classic_group() -> tuple[GroupContext, int, list[str], Seen]:
     group = GroupContext()
     generation_id, members = group.stable_group(2)
     for member_id in members:
-        assert group.standing_heartbeat(member_id, generation_id) is ErrorCode.NONE
+        assert group.cached_heartbeat(member_id, generation_id) is ErrorCode.NONE
     return group, generation_id, members, Seen(group)
 
 
@@ -59,7 +59,7 @@ def test_heartbeats_of_a_stable_group_are_served_from_the_cache_and_renew_sessio
     group, generation_id, members, seen = classic_group()
     for _ in range(30):
         for member_id in members:
-            assert group.standing_heartbeat(member_id, generation_id) is ErrorCode.NONE
+            assert group.cached_heartbeat(member_id, generation_id) is ErrorCode.NONE
         group.advance(SESSION_MS // 3)
     assert group.state() == "Stable"
     assert seen.count == 0
@@ -69,14 +69,14 @@ def test_a_session_counts_from_the_last_cached_heartbeat() -> None:
     group, generation_id, members, _ = classic_group()
     group.advance(SESSION_MS - 1)
     for member_id in members:
-        group.standing_heartbeat(member_id, generation_id)
+        group.cached_heartbeat(member_id, generation_id)
     group.advance(SESSION_MS - 1)
     assert group.state() == "Stable"
-    group.standing_heartbeat(members[0], generation_id)
+    group.cached_heartbeat(members[0], generation_id)
     group.advance(1)
     assert group.state() == "PreparingRebalance"
-    assert group.standing_heartbeat(members[0], generation_id) is ErrorCode.REBALANCE_IN_PROGRESS
-    assert group.standing_heartbeat(members[1], generation_id) is ErrorCode.UNKNOWN_MEMBER_ID
+    assert group.cached_heartbeat(members[0], generation_id) is ErrorCode.REBALANCE_IN_PROGRESS
+    assert group.cached_heartbeat(members[1], generation_id) is ErrorCode.UNKNOWN_MEMBER_ID
 
 
 OTHER = protocols(range=subscription("other"))
@@ -85,7 +85,7 @@ OTHER = protocols(range=subscription("other"))
 @pytest.mark.parametrize(
     ("change", "expected"),
     [
-        (lambda group, _, __: group.begin_join(group.ask_for_id()), ErrorCode.REBALANCE_IN_PROGRESS),
+        (lambda group, _, __: group.begin_join(group.request_member_id()), ErrorCode.REBALANCE_IN_PROGRESS),
         (lambda group, members, _: group.begin_join(members[1], using=OTHER), ErrorCode.REBALANCE_IN_PROGRESS),
         (lambda group, members, _: group.leave(members[1]), ErrorCode.REBALANCE_IN_PROGRESS),
         (lambda group, members, _: group.leave(*members), ErrorCode.UNKNOWN_MEMBER_ID),
@@ -98,27 +98,27 @@ def test_members_learn_of_a_rebalance_from_their_next_heartbeat(
     group, generation_id, members, _ = classic_group()
     change(group, members, generation_id)
     group.advance(0)
-    assert group.standing_heartbeat(members[0], generation_id) is expected
+    assert group.cached_heartbeat(members[0], generation_id) is expected
 
 
 def test_nothing_is_cached_during_a_rebalance() -> None:
     group, generation_id, members, seen = classic_group()
     group.leave(members[1])
-    assert seen.by(lambda: group.standing_heartbeat(members[0], generation_id)) == 1
-    assert seen.by(lambda: group.standing_heartbeat(members[0], generation_id)) == 1
+    assert seen.by(lambda: group.cached_heartbeat(members[0], generation_id)) == 1
+    assert seen.by(lambda: group.cached_heartbeat(members[0], generation_id)) == 1
 
 
 def test_commits_keep_cached_responses() -> None:
     group, generation_id, members, seen = classic_group()
     group.commit_offsets({("topic", 0): 5}, member_id=members[0], generation_id=generation_id)
-    assert seen.by(lambda: group.standing_heartbeat(members[0], generation_id)) == 0
+    assert seen.by(lambda: group.cached_heartbeat(members[0], generation_id)) == 0
 
 
 def test_another_group_does_not_invalidate_cached_responses() -> None:
     group, generation_id, members, seen = classic_group()
-    group.begin_join(group.ask_for_id(group_id="other"), group_id="other")
+    group.begin_join(group.request_member_id(group_id="other"), group_id="other")
     group.advance(0)
-    assert seen.by(lambda: group.standing_heartbeat(members[0], generation_id)) == 0
+    assert seen.by(lambda: group.cached_heartbeat(members[0], generation_id)) == 0
 
 
 def test_log_truncation_invalidates_cached_responses() -> None:
@@ -126,7 +126,7 @@ def test_log_truncation_invalidates_cached_responses() -> None:
     group.holding = True
     group.begin_commit({("topic", 0): 5}, member_id=members[0], generation_id=generation_id)
     group.lose_uncommitted()
-    assert seen.by(lambda: group.standing_heartbeat(members[0], generation_id)) == 1
+    assert seen.by(lambda: group.cached_heartbeat(members[0], generation_id)) == 1
 
 
 def test_an_unchanged_consumer_heartbeat_is_served_from_the_cache_and_renews_the_session() -> None:
@@ -151,7 +151,7 @@ def leave(group: ConsumerContext) -> None:
     group.beat("b", -1)
 
 
-def subscribe_anew(group: ConsumerContext) -> None:
+def resubscribe(group: ConsumerContext) -> None:
     group.beat("b", group.describe_consumers().group_epoch, subscribed_topic_names=("topic", "other"))
 
 
@@ -165,7 +165,7 @@ def lose_the_log(group: ConsumerContext) -> None:
     group.lose_uncommitted()
 
 
-@pytest.mark.parametrize("change", [join_another, leave, subscribe_anew, add_partitions, lose_the_log])
+@pytest.mark.parametrize("change", [join_another, leave, resubscribe, add_partitions, lose_the_log])
 def test_a_consumer_group_change_invalidates_cached_responses(change: Callable[[ConsumerContext], None]) -> None:
     group, consumers, seen = consumer_group()
     change(group)

@@ -1,4 +1,4 @@
-"""Run the scenario on Apache Kafka and record its responses. Usage: python -m tests.golden.admin.ask_kafka PORT
+"""Run the scenario on Apache Kafka and record its responses. Usage: python -m tests.golden.admin.record PORT
 
 The checked-in responses came from freshly formatted Apache Kafka 4.3.1 and 4.4.0 brokers, configured with
 `scenario.SETTINGS` and their own listeners.
@@ -17,21 +17,21 @@ from tests.golden.admin.plain import plain
 from tests.golden.admin.scenario import STEPS
 from tests.kit.wire import Wire
 
-ANSWERS: Final = Path(__file__).with_name("answers.json")
+RECORDING: Final = Path(__file__).with_name("responses.json")
 _SETTLED_S: Final = 0.5
 """Kafka applies a change shortly after it responds."""
 
 
 def main(port: int) -> None:
     connection = Wire(port)
-    answers = []
+    responses = []
     for step in STEPS:
         version = API_VERSIONS[step.api][1] if step.version is None else step.version
-        answer = plain(connection.ask(step.api, version, step.request))
-        answers.append({"step": step.name, "answer": answer})
+        response = plain(connection.request(step.api, version, step.request))
+        responses.append({"step": step.name, "response": response})
         if step.api not in (ApiKey.DESCRIBE_CONFIGS, ApiKey.LIST_CONFIG_RESOURCES):
             time.sleep(_SETTLED_S)
-    recorded.keep(ANSWERS, answers)
+    recorded.keep(RECORDING, responses)
 
 
 if __name__ == "__main__":

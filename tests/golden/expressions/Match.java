@@ -7,7 +7,7 @@ import java.nio.charset.StandardCharsets;
 import java.util.Base64;
 
 /** Reads texts, then expressions, as Base64 lines. Prints 1 or 0 for each text and expression, or "refused". */
-public class Ask {
+public class Match {
   public static void main(String[] arguments) throws Exception {
     var in = new BufferedReader(new InputStreamReader(System.in, StandardCharsets.US_ASCII));
     var out = new PrintStream(System.out, false, StandardCharsets.UTF_8);
@@ -16,9 +16,9 @@ public class Ask {
     for (String line; (line = in.readLine()) != null; ) {
       try {
         Pattern pattern = Pattern.compile(decode(line));
-        var answer = new StringBuilder();
-        for (String text : texts) answer.append(pattern.matcher(text).matches() ? '1' : '0');
-        out.println(answer);
+        var results = new StringBuilder();
+        for (String text : texts) results.append(pattern.matcher(text).matches() ? '1' : '0');
+        out.println(results);
       } catch (PatternSyntaxException refused) {
         out.println("refused");
       }

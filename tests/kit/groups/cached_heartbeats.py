@@ -10,7 +10,7 @@ from ottla.broker.groups.core.machine import GroupMachine
 
 
 @dataclass(slots=True)
-class _Answer:
+class _CachedResponse:
     group_id: str
     member_id: str
     is_right: Callable[[], bool]
@@ -24,14 +24,14 @@ class Key(NamedTuple):
     fields: Hashable
 
 
-class StandingBeats:
+class CachedHeartbeats:
     def __init__(self, machine: GroupMachine) -> None:
         self._machine = machine
-        self._answers: dict[Key, _Answer] = {}
+        self._responses: dict[Key, _CachedResponse] = {}
 
-    def answer(self, key: Key, now_ms: int) -> bool:
+    def respond(self, key: Key, now_ms: int) -> bool:
         """Return whether the request is served from the cache."""
-        found = self._answers.get(key)
+        found = self._responses.get(key)
         if found is None:
             return False
         found.heard_ms = now_ms
@@ -39,30 +39,30 @@ class StandingBeats:
 
     def cache_response(self, key: Key, group_id: str, member_id: str, is_right: Callable[[], bool]) -> None:
         """Cache a response. `is_right` checks that the state machine would give the same one."""
-        self._answers[key] = _Answer(group_id, member_id, is_right)
+        self._responses[key] = _CachedResponse(group_id, member_id, is_right)
 
     def withdraw(self, changed: set[str]) -> None:
         """Invalidate the cached responses of these groups."""
-        for key, answer in list(self._answers.items()):
-            if answer.group_id in changed:
+        for key, cached in list(self._responses.items()):
+            if cached.group_id in changed:
                 self._withdraw(key)
 
     def withdraw_all(self) -> None:
-        for key in list(self._answers):
+        for key in list(self._responses):
             self._withdraw(key)
 
     def hear(self) -> None:
-        for answer in self._answers.values():
-            self._tell(answer)
+        for cached in self._responses.values():
+            self._tell(cached)
 
     def check(self) -> None:
-        for key, answer in self._answers.items():
-            assert answer.is_right(), f"{key} is still answered"
+        for key, cached in self._responses.items():
+            assert cached.is_right(), f"{key} is still cached"
 
     def _withdraw(self, key: Key) -> None:
-        self._tell(self._answers.pop(key))
+        self._tell(self._responses.pop(key))
 
-    def _tell(self, answer: _Answer) -> None:
-        if answer.heard_ms is not None:
-            self._machine.on_heard(answer.group_id, answer.member_id, answer.heard_ms)
-            answer.heard_ms = None
+    def _tell(self, cached: _CachedResponse) -> None:
+        if cached.heard_ms is not None:
+            self._machine.on_heard(cached.group_id, cached.member_id, cached.heard_ms)
+            cached.heard_ms = None

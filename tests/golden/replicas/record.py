@@ -1,4 +1,4 @@
-"""Run the scenario on three Apache Kafka brokers and record the results. Usage: ask_kafka KAFKA_LIB_DIR
+"""Run the scenario on three Apache Kafka brokers and record the results. Usage: record KAFKA_LIB_DIR
 
 Recorded with Apache Kafka 4.3.1. It takes about two minutes.
 """
@@ -29,7 +29,7 @@ from ottla._protocol.messages.describe_topic_partitions import DescribeTopicPart
 from ottla._protocol.messages.list_partition_reassignments import ListPartitionReassignmentsRequest
 from ottla._protocol.versions import ApiKey
 from tests.golden.recorded import write_cases
-from tests.golden.replicas.scenario import ANSWERS, MIN_ISR, STEPS, TOPICS
+from tests.golden.replicas.scenario import MIN_ISR, RECORDING, STEPS, TOPICS
 from tests.golden.wire import newest
 from tests.kit.wire import Connection
 
@@ -96,7 +96,7 @@ class Kafka:
             node.start()
         self._connection = self.nodes[1].connect()
 
-    def ask(self, api: ApiKey, request: Any) -> Any:
+    def request(self, api: ApiKey, request: Any) -> Any:
         return self._connection.call(api, newest(api), request)
 
     def do(self, verb: str, *arguments: str) -> None:
@@ -117,13 +117,13 @@ class Kafka:
                 replicas = tuple(map(int, arguments[1].split(","))) if arguments[1] else None
                 partition = ReassignablePartition(partition_index=0, replicas=replicas)
                 topic = ReassignableTopic(name=arguments[0], partitions=(partition,))
-                self.ask(
+                self.request(
                     ApiKey.ALTER_PARTITION_REASSIGNMENTS,
                     AlterPartitionReassignmentsRequest(topics=(topic,), timeout_ms=10_000),
                 )
 
     def wait_for_brokers(self, count: int) -> None:
-        while len(self.ask(ApiKey.DESCRIBE_CLUSTER, DescribeClusterRequest()).brokers) != count:
+        while len(self.request(ApiKey.DESCRIBE_CLUSTER, DescribeClusterRequest()).brokers) != count:
             time.sleep(0.5)
 
     def create(self) -> None:
@@ -136,7 +136,7 @@ class Kafka:
                 configs=(CreatableTopicConfig(name="min.insync.replicas", value=str(MIN_ISR)),),
             )
             while (
-                self.ask(ApiKey.CREATE_TOPICS, CreateTopicsRequest(topics=(topic,), timeout_ms=10_000))
+                self.request(ApiKey.CREATE_TOPICS, CreateTopicsRequest(topics=(topic,), timeout_ms=10_000))
                 .topics[0]
                 .error_code
             ):
@@ -154,11 +154,11 @@ class Kafka:
                 "last_known": list(partition.last_known_elr or ()),
                 "replicas": list(partition.replica_nodes),
             }
-            for topic in self.ask(ApiKey.DESCRIBE_TOPIC_PARTITIONS, request).topics
+            for topic in self.request(ApiKey.DESCRIBE_TOPIC_PARTITIONS, request).topics
             for partition in topic.partitions
         }
         moving = ListPartitionReassignmentsRequest(topics=None, timeout_ms=10_000)
-        for topic in self.ask(ApiKey.LIST_PARTITION_REASSIGNMENTS, moving).topics:
+        for topic in self.request(ApiKey.LIST_PARTITION_REASSIGNMENTS, moving).topics:
             found[topic.name]["adding"] = sorted(topic.partitions[0].adding_replicas)
             found[topic.name]["removing"] = sorted(topic.partitions[0].removing_replicas)
         return found
@@ -174,19 +174,19 @@ class Kafka:
 
 
 def main(lib: str) -> None:
-    answers = []
+    responses = []
     with tempfile.TemporaryDirectory() as folder:
         kafka = Kafka(lib, Path(folder))
         try:
             for step in STEPS:
                 kafka.do(*step)
-                answers.append({"step": " ".join(step), "answer": kafka.rest()})
-                print(answers[-1], flush=True)
+                responses.append({"step": " ".join(step), "response": kafka.rest()})
+                print(responses[-1], flush=True)
         finally:
             for node in kafka.nodes.values():
                 node.process.kill()
                 node.process.wait()
-    write_cases(ANSWERS, answers)
+    write_cases(RECORDING, responses)
 
 
 if __name__ == "__main__":

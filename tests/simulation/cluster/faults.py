@@ -46,7 +46,7 @@ def kill_all(world: World, _: Node, __: float) -> None:
 
 
 def fail_power(world: World, node: Node, duration_s: float) -> None:
-    if world.syncs_each_write or world.may_forget(node):
+    if world.syncs_each_write or world.may_lose_data(node):
         node.loses_power = True
     kill_while_writing(world, node, duration_s)
 
@@ -55,7 +55,7 @@ def replace_disk(world: World, node: Node, _: float) -> None:
     node = world.nodes[-1]
     if world.network.aliases:
         return  # a new node that is misrouted to the wrong controller assumes that it is misconfigured, and exits
-    if node.settings["process.roles"] == "broker" and not world.syncs_each_write and world.may_forget(node):
+    if node.settings["process.roles"] == "broker" and not world.syncs_each_write and world.may_lose_data(node):
         node.kill()
         node.replace_disk()
 
@@ -107,7 +107,7 @@ def stall_disk(world: World, node: Node, duration_s: float) -> None:
 
 def fail_disk(world: World, node: Node, duration_s: float) -> None:
     """Inject I/O errors. The controller counts a failed log as lost if its broker restarts before recovery."""
-    if world.syncs_each_write or world.may_forget(node):
+    if world.syncs_each_write or world.may_lose_data(node):
         node.may_fail = True
         node.disk.fail(world.random.choice(("write", "sync")), path_suffix=".log", times=2, errno=errno.EIO)
         world.loop.after(duration_s, node.disk.heal)
@@ -115,7 +115,7 @@ def fail_disk(world: World, node: Node, duration_s: float) -> None:
 
 def lose_writes_at_sync(world: World, node: Node, duration_s: float) -> None:
     """Fail a partition's next sync, at a segment roll or shutdown, and drop the unwritten data."""
-    if world.syncs_each_write or world.may_forget(node):
+    if world.syncs_each_write or world.may_lose_data(node):
         node.may_fail = node.drops_pages = True
         topic = world.random.choice(world.topics)
         for log_dir in node.log_dirs:
@@ -141,24 +141,26 @@ def unplug_log_dir(world: World, node: Node, duration_s: float) -> None:
         node.kill()
         node.start()
 
-    if "," in node.settings["log.dirs"] and world.may_forget(node):
+    if "," in node.settings["log.dirs"] and world.may_lose_data(node):
         restart_with(node.log_dirs[:1])
         world.loop.after(duration_s, restart_with, node.log_dirs)
 
 
 async def elect_preferred_leaders(client: Client) -> None:
-    await client.ask(None, ApiKey.ELECT_LEADERS, 2, ElectLeadersRequest(topic_partitions=None, timeout_ms=1_500))
+    await client.request(None, ApiKey.ELECT_LEADERS, 2, ElectLeadersRequest(topic_partitions=None, timeout_ms=1_500))
 
 
 async def elect_uncleanly(client: Client, at: At) -> None:
     wanted = (TopicPartitions(topic=at[0], partitions=(at[1],)),)
     request = ElectLeadersRequest(election_type=1, topic_partitions=wanted, timeout_ms=1_500)
-    await client.ask(None, ApiKey.ELECT_LEADERS, 2, request)
+    await client.request(None, ApiKey.ELECT_LEADERS, 2, request)
 
 
 async def make_a_topic_again(client: Client) -> None:
     await client.create(PASSING_TOPIC)
-    await client.ask(None, ApiKey.DELETE_TOPICS, 5, DeleteTopicsRequest(topic_names=(PASSING_TOPIC,), timeout_ms=1_500))
+    await client.request(
+        None, ApiKey.DELETE_TOPICS, 5, DeleteTopicsRequest(topic_names=(PASSING_TOPIC,), timeout_ms=1_500)
+    )
     await client.create(PASSING_TOPIC)
 
 
@@ -167,7 +169,7 @@ async def end_compaction(client: Client) -> None:
     policy = configs.AlterableConfig(name="cleanup.policy", value="delete")
     topic = configs.AlterConfigsResource(resource_type=ResourceType.TOPIC, resource_name="plain", configs=(policy,))
     request = configs.IncrementalAlterConfigsRequest(resources=(topic,))
-    await client.ask(None, ApiKey.INCREMENTAL_ALTER_CONFIGS, 1, request, lambda all: all.responses[0])
+    await client.request(None, ApiKey.INCREMENTAL_ALTER_CONFIGS, 1, request, lambda all: all.responses[0])
 
 
 async def reassign(client: Client) -> None:
@@ -179,7 +181,7 @@ async def reassign(client: Client) -> None:
         names = (*world.topics, "__consumer_offsets", "__transaction_state", "__share_group_state")
         topics = tuple(reassignments.ReassignableTopic(name=name, partitions=wanted) for name in names)
         request = reassignments.AlterPartitionReassignmentsRequest(topics=topics, timeout_ms=1_500)
-        await client.ask(None, ApiKey.ALTER_PARTITION_REASSIGNMENTS, 0, request)
+        await client.request(None, ApiKey.ALTER_PARTITION_REASSIGNMENTS, 0, request)
 
 
 async def delete_records(client: Client) -> None:
@@ -193,24 +195,26 @@ async def delete_records(client: Client) -> None:
     deleted_below = client.world.checks.deleted_below
     deleted_below[at] = max(offset, deleted_below.get(at, 0))
     # A new leader rejects an offset above its high watermark, as in Kafka.
-    await client.ask(at, ApiKey.DELETE_RECORDS, 2, request, lambda response: response)
+    await client.request(at, ApiKey.DELETE_RECORDS, 2, request, lambda response: response)
 
 
 async def remove_and_add_a_voter(client: Client) -> None:
-    asked = describe_quorum.DescribeQuorumRequestTopicData(
+    requested = describe_quorum.DescribeQuorumRequestTopicData(
         topic_name="__cluster_metadata", partitions=(describe_quorum.DescribeQuorumRequestPartitionData(),)
     )
-    quorum = await client.ask(None, ApiKey.DESCRIBE_QUORUM, 2, describe_quorum.DescribeQuorumRequest(topics=(asked,)))
+    quorum = await client.request(
+        None, ApiKey.DESCRIBE_QUORUM, 2, describe_quorum.DescribeQuorumRequest(topics=(requested,))
+    )
     voter = client.world.random.choice(quorum.topics[0].partitions[0].current_voters)
     if voter.replica_directory_id is None:
         return
     named: dict[str, Any] = {"voter_id": voter.replica_id, "voter_directory_id": voter.replica_directory_id}
-    refusals = ErrorCode.INVALID_REQUEST, ErrorCode.VOTER_NOT_FOUND, ErrorCode.DUPLICATE_VOTER
-    await client.ask(None, ApiKey.REMOVE_RAFT_VOTER, 0, RemoveRaftVoterRequest(**named), accepted=refusals)
+    rejections = ErrorCode.INVALID_REQUEST, ErrorCode.VOTER_NOT_FOUND, ErrorCode.DUPLICATE_VOTER
+    await client.request(None, ApiKey.REMOVE_RAFT_VOTER, 0, RemoveRaftVoterRequest(**named), accepted=rejections)
     await trio.sleep(client.world.random.choice((0, 2)))
     listener = add_raft_voter.Listener(name="CONTROLLER", host=f"node{voter.replica_id}", port=CONTROLLER_PORT)
     request = add_raft_voter.AddRaftVoterRequest(**named, listeners=(listener,), timeout_ms=1_500)
-    await client.ask(None, ApiKey.ADD_RAFT_VOTER, 0, request, accepted=refusals)
+    await client.request(None, ApiKey.ADD_RAFT_VOTER, 0, request, accepted=rejections)
 
 
 FAULTS: Final[tuple[Callable[[World, Node, float], None], ...]] = (

@@ -1,6 +1,6 @@
 """Sends unusual produce requests to a running broker, and writes its responses to produce_checks.tsv.
 
-Run against an Apache Kafka: `python -m tests.golden.records.ask_kafka 127.0.0.1:9092 > produce_checks.tsv`. The
+Run against an Apache Kafka: `python -m tests.golden.records.record 127.0.0.1:9092 > produce_checks.tsv`. The
 checked-in file came from Apache Kafka 4.3.1; `rust/ottla-record/tests/produce_checks.rs` checks our validation against
 it.
 
@@ -507,46 +507,46 @@ class Broker:
     def create_topic(self, name: str, configs: dict[str, str]) -> None:
         topic = string(name) + struct.pack(">ihii", 1, 1, 0, len(configs))
         topic += b"".join(string(key) + string(value) for key, value in configs.items())
-        answer = self.call(19, 4, struct.pack(">i", 1) + topic + struct.pack(">ib", 10_000, 0))
-        assert answer is not None
-        (code,) = struct.unpack_from(">h", answer, 8 + 2 + len(name))
+        response = self.call(19, 4, struct.pack(">i", 1) + topic + struct.pack(">ib", 10_000, 0))
+        assert response is not None
+        (code,) = struct.unpack_from(">h", response, 8 + 2 + len(name))
         assert code == 0, (name, configs, code)
 
     def produce(self, topic: str, version: int, records: bytes | None) -> tuple[str, list[int], int, int]:
         """Error code (or "silent"), indexes of the record errors, log append time, base offset."""
         data = struct.pack(">i", -1) if records is None else struct.pack(">i", len(records)) + records
         head = struct.pack(">hhii", -1, -1, 10_000, 1)
-        answer = self.call(0, version, head + string(topic) + struct.pack(">ii", 1, 0) + data)
-        if answer is None:
+        response = self.call(0, version, head + string(topic) + struct.pack(">ii", 1, 0) + data)
+        if response is None:
             return "silent", [], -1, -1
         at = 4 + 2 + len(topic) + 4 + 4
-        code, base_offset, log_append_time = struct.unpack_from(">hqq", answer, at)
+        code, base_offset, log_append_time = struct.unpack_from(">hqq", response, at)
         indexes = []
         if version >= 8:
             at += 26
-            (count,) = struct.unpack_from(">i", answer, at)
+            (count,) = struct.unpack_from(">i", response, at)
             at += 4
             for _ in range(count):
-                index, length = struct.unpack_from(">ih", answer, at)
+                index, length = struct.unpack_from(">ih", response, at)
                 at += 6 + max(length, 0)
                 indexes.append(index)
-            (length,) = struct.unpack_from(">h", answer, at)
-            message = answer[at + 2 : at + 2 + max(length, 0)].decode()
+            (length,) = struct.unpack_from(">h", response, at)
+            message = response[at + 2 : at + 2 + max(length, 0)].decode()
             if code or message:
                 sys.stderr.write(f"  {code} {message}\n")
         return str(code), indexes, log_append_time, base_offset
 
     def fetch(self, topic: str, offset: int) -> bytes:
         head = struct.pack(">iiiibii", -1, 0, 1, 2**30, 0, 0, -1) + struct.pack(">i", 1) + string(topic)
-        answer = self.call(1, 10, head + struct.pack(">iiiqqi", 1, 0, -1, offset, -1, 2**30) + struct.pack(">i", 0))
-        assert answer is not None
+        response = self.call(1, 10, head + struct.pack(">iiiqqi", 1, 0, -1, offset, -1, 2**30) + struct.pack(">i", 0))
+        assert response is not None
         at = 4 + 2 + 4 + 4 + 2 + len(topic) + 4 + 4
-        (code,) = struct.unpack_from(">h", answer, at)
+        (code,) = struct.unpack_from(">h", response, at)
         assert code == 0, code
-        (aborted,) = struct.unpack_from(">i", answer, at + 26)
+        (aborted,) = struct.unpack_from(">i", response, at + 26)
         assert aborted in (0, -1)
-        (size,) = struct.unpack_from(">i", answer, at + 30)
-        return answer[at + 34 : at + 34 + size]
+        (size,) = struct.unpack_from(">i", response, at + 30)
+        return response[at + 34 : at + 34 + size]
 
 
 def string(text: str) -> bytes:

@@ -1,5 +1,5 @@
 // Prints how Apache Kafka writes the messages of examples.json, one line of hex each:
-// java -cp "KAFKA/lib/*" tests/golden/messages/AskKafka.java < tests/golden/messages/examples.json > .../kafka-4.4.0.txt
+// java -cp "KAFKA/lib/*" tests/golden/messages/RecordKafka.java < tests/golden/messages/examples.json > .../kafka-4.4.0.txt
 
 import com.fasterxml.jackson.databind.JsonNode;
 import com.fasterxml.jackson.databind.ObjectMapper;
@@ -8,7 +8,7 @@ import java.util.HexFormat;
 import org.apache.kafka.common.protocol.Message;
 import org.apache.kafka.common.protocol.MessageUtil;
 
-public class AskKafka {
+public class RecordKafka {
     public static void main(String[] args) throws Exception {
         for (JsonNode example : new ObjectMapper().readTree(System.in)) {
             short version = example.get("version").shortValue();
