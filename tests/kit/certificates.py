@@ -8,6 +8,9 @@ from pathlib import Path
 from typing import Any
 
 import trustme
+from cryptography import x509
+from cryptography.hazmat.primitives import hashes
+from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat, load_pem_private_key
 
 
@@ -31,6 +34,28 @@ def plain_authority(directory: Path) -> tuple[Path, Path]:
     return directory / "ca.pem", directory / "server.pem"
 
 
+def as_version_1(certificate: x509.Certificate, issuer_key: ec.EllipticCurvePrivateKey) -> x509.Certificate:
+    """Sign a certificate again without its version and extensions. `cryptography` builds only version 3."""
+
+    def element(tag: int, content: bytes) -> bytes:
+        size = len(content).to_bytes((len(content).bit_length() + 7) // 8)
+        return bytes([tag, *([0x80 | len(size)] if len(content) > 127 else [])]) + size + content
+
+    def children(der: bytes) -> list[bytes]:
+        found, at = [], 2 + max(der[1] - 0x80, 0)
+        while at < len(der):
+            extra = max(der[at + 1] - 0x80, 0)
+            end = at + 2 + extra + (int.from_bytes(der[at + 2 : at + 2 + extra]) if extra else der[at + 1])
+            found.append(der[at:end])
+            at = end
+        return found
+
+    fields = children(certificate.tbs_certificate_bytes)[1:7]  # from the serial number to the public key
+    signed = element(0x30, b"".join(fields))
+    signature = element(0x03, b"\0" + issuer_key.sign(signed, ec.ECDSA(hashes.SHA256())))
+    return x509.load_der_x509_certificate(element(0x30, signed + fields[1] + signature))
+
+
 class Authority:
     def __init__(self, directory: Path) -> None:
         directory.mkdir(parents=True, exist_ok=True)
@@ -38,11 +63,24 @@ class Authority:
         self.trust_store = str(directory / "ca.pem")
         self._authority.cert_pem.write_to_path(self.trust_store)
 
-    def issue(self, name: str, *, hosts: tuple[str, ...] = ("localhost", "127.0.0.1"), **options: Any) -> str:
-        """Write or replace the key store of `name`, and return its path."""
-        new = self._directory / "new"
-        new.write_text(pem(self._authority.issue_cert(*hosts, common_name=name, **options)))
+    def issue(
+        self, name: str, *, hosts: tuple[str, ...] = ("localhost", "127.0.0.1"), version: int = 3, **options: Any
+    ) -> str:
+        """Write or replace the key store of `name`, and return its path. X.509 version 1 has no `hosts`."""
+        new, issued = self._directory / "new", self._authority.issue_cert(*hosts, common_name=name, **options)
+        if version == 1:
+            issued.cert_chain_pems = [trustme.Blob(self._as_version_1(issued.cert_chain_pems[0]))]
+        new.write_text(pem(issued))
         return str(new.replace(self._directory / f"{name}.pem"))
+
+    def downgrade(self) -> None:
+        """Replace this authority's own certificate with one of X.509 version 1."""
+        Path(self.trust_store).write_bytes(self._as_version_1(self._authority.cert_pem))
+
+    def _as_version_1(self, certificate: trustme.Blob) -> bytes:
+        key = load_pem_private_key(self._authority.private_key_pem.bytes(), None)
+        assert isinstance(key, ec.EllipticCurvePrivateKey)
+        return as_version_1(x509.load_pem_x509_certificate(certificate.bytes()), key).public_bytes(Encoding.PEM)
 
     def node_settings(self, **options: Any) -> dict[str, str]:
         """The stores of a broker whose principal is `User:node`."""

@@ -15,6 +15,7 @@ from collections.abc import Iterable
 from typing import Any, Final
 
 from cryptography import x509
+from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives.serialization import (
     Encoding,
     NoEncryption,
@@ -220,6 +221,24 @@ def as_pem(store: KeyStore) -> str:
         for kind, der in blocks
         if der
     )
+
+
+def check_key(store: KeyStore) -> None:
+    """Raise `InvalidKeyStore` unless the store has a certificate and the private key that belongs to it."""
+    if not store.key or not store.chain:
+        raise InvalidKeyStore("the key store has no key with a certificate")
+    try:
+        certified = x509.load_der_x509_certificate(store.chain[0]).public_key()
+        is_match = certified == load_der_private_key(store.key, None).public_key()
+    except UnsupportedAlgorithm as error:
+        raise InvalidKeyStore(f"the certificate's key is not supported: {error}") from error
+    if not is_match:
+        raise InvalidKeyStore("the private key does not belong to the first certificate in the key store")
+
+
+def is_version_1(certificate: bytes) -> bool:
+    """Return whether a certificate is X.509 version 1, as `openssl x509 -req` issues them before OpenSSL 3.2."""
+    return x509.load_der_x509_certificate(certificate).version is x509.Version.v1
 
 
 def expiry_of(certificate: bytes) -> int:

@@ -16,7 +16,7 @@ from cryptography.hazmat.primitives.serialization import (
     load_der_private_key,
 )
 
-from ottla._auth.key_store import InvalidKeyStore, KeyStore, as_pem, read_pem, read_store
+from ottla._auth.key_store import InvalidKeyStore, KeyStore, as_pem, check_key, read_pem, read_store
 from ottla._common.files import TLS_SECRET_FILES
 
 
@@ -49,8 +49,7 @@ def trusted_certificates(values: Mapping[str, Any]) -> tuple[bytes, ...]:
 
 def use_certificate(context: ssl.SSLContext, store: KeyStore) -> None:
     """Make a context present the store's certificate chain. Raises `InvalidKeyStore` or `OSError`."""
-    if not store.key or not store.chain:
-        raise InvalidKeyStore("the key store has no key with a certificate")
+    check_key(store)
     # `ssl` reads keys only from files. The file is encrypted with a password that never leaves this process.
     password = secrets.token_hex().encode()
     key = load_der_private_key(store.key, None)

@@ -7,6 +7,8 @@ use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
 
+use crate::tls_config::is_unsupported_version;
+
 /// The connect timeout. `ReplicaFetchers::close` may block for this long.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Minimum size of a socket read.
@@ -152,5 +154,12 @@ pub(crate) fn move_plain_text(reader: &mut impl BufRead, mut bytes: usize, plain
 }
 
 pub(crate) fn failure(error: &rustls::Error) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, format!("TLS: {error}"))
+    let text = if is_unsupported_version(error) {
+        "TLS: the peer's certificate is X.509 version 1, which Ottla cannot verify: issue it again as version 3, for \
+         example with a subjectAltName in the -extfile of `openssl x509 -req`"
+            .to_owned()
+    } else {
+        format!("TLS: {error}")
+    };
+    io::Error::new(io::ErrorKind::InvalidData, text)
 }

@@ -7,8 +7,10 @@ use rustls::client::{Resumption, verify_server_cert_signed_by_trust_anchor};
 use rustls::crypto::{CryptoProvider, WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{
-    ClientConfig, DigitallySignedStruct, RootCertStore, ServerConfig, SignatureScheme, SupportedProtocolVersion,
+    CertificateError, ClientConfig, DigitallySignedStruct, RootCertStore, ServerConfig, SignatureScheme,
+    SupportedProtocolVersion,
 };
 
 /// Why the settings cannot be used.
@@ -29,7 +31,8 @@ pub enum ClientAuth {
 pub struct TlsOptions {
     /// This node's certificate chain, leaf first.
     pub certificates: Vec<Vec<u8>>,
-    /// The private key of the leaf certificate. A client without a certificate leaves it empty.
+    /// The private key of the leaf certificate. A client without a certificate leaves it empty. If that certificate
+    /// is older than X.509 version 3, the caller must check that the key belongs to it.
     pub key: Vec<u8>,
     /// The trusted root certificates for verifying a peer's chain.
     pub trusted: Vec<Vec<u8>>,
@@ -52,7 +55,7 @@ impl TlsOptions {
             for certificate in self.trusted {
                 roots.add(CertificateDer::from(certificate))?;
             }
-            let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider);
+            let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), Arc::clone(&provider));
             let verifier = if client_auth == ClientAuth::Required {
                 verifier
             } else {
@@ -60,16 +63,15 @@ impl TlsOptions {
             };
             builder.with_client_cert_verifier(verifier.build()?)
         };
-        let chain = self.certificates.into_iter().map(CertificateDer::from).collect();
-        Ok(builder.with_single_cert(chain, PrivateKeyDer::try_from(self.key)?)?)
+        Ok(builder.with_cert_resolver(own_certificate(self.certificates, self.key, &provider)?))
     }
 
     /// Builds the configuration of outgoing connections to other nodes.
     pub fn into_client_config(self, check_hostname: bool) -> Result<ClientConfig, ConfigError> {
         let provider = Arc::new(provider(&self.cipher_suites)?);
         let algorithms = provider.signature_verification_algorithms;
-        let builder =
-            ClientConfig::builder_with_provider(provider).with_protocol_versions(&versions(&self.protocols)?)?;
+        let builder = ClientConfig::builder_with_provider(Arc::clone(&provider))
+            .with_protocol_versions(&versions(&self.protocols)?)?;
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(self.trusted.into_iter().map(CertificateDer::from));
         let builder = if check_hostname {
@@ -82,12 +84,32 @@ impl TlsOptions {
         let mut config = if self.key.is_empty() {
             builder.with_no_client_auth()
         } else {
-            let chain = self.certificates.into_iter().map(CertificateDer::from).collect();
-            builder.with_client_auth_cert(chain, PrivateKeyDer::try_from(self.key)?)?
+            builder.with_client_cert_resolver(own_certificate(self.certificates, self.key, &provider)?)
         };
         config.resumption = Resumption::disabled(); // nodes connect rarely, so verify the certificates every time
         Ok(config)
     }
+}
+
+/// Returns the certificate chain that this node presents. rustls can send a certificate that is older than X.509
+/// version 3, but cannot parse it to compare its public key.
+fn own_certificate(
+    certificates: Vec<Vec<u8>>,
+    key: Vec<u8>,
+    provider: &CryptoProvider,
+) -> Result<Arc<SingleCertAndKey>, ConfigError> {
+    let key = provider.key_provider.load_private_key(PrivateKeyDer::try_from(key)?)?;
+    let certified = CertifiedKey::new(certificates.into_iter().map(CertificateDer::from).collect(), key);
+    match certified.keys_match() {
+        Err(error) if !is_unsupported_version(&error) => Err(error.into()),
+        _ => Ok(Arc::new(certified.into())),
+    }
+}
+
+/// Returns whether the error is about a certificate that is older than X.509 version 3. rustls has no variant for it.
+pub(crate) fn is_unsupported_version(error: &rustls::Error) -> bool {
+    matches!(error, rustls::Error::InvalidCertificate(CertificateError::Other(cause))
+        if cause.to_string().contains("UnsupportedCertVersion"))
 }
 
 /// Verifies a server's certificate chain and signatures, but not its host name. Used when

@@ -12,7 +12,7 @@ from typing import Any, Final
 
 import trio
 
-from ottla._auth.key_store import InvalidKeyStore, KeyStore, expiry_of, subject_of
+from ottla._auth.key_store import InvalidKeyStore, KeyStore, check_key, expiry_of, is_version_1, subject_of
 from ottla._auth.principals import InvalidRules, name_of_certificate, parse_certificate_rules, user
 from ottla._auth.store_files import own_store, trusted_certificates
 from ottla._auth.tls import client_context
@@ -22,7 +22,7 @@ from ottla.broker.clock import wall_ms
 from ottla.broker.config import BrokerConfig, InvalidConfig
 from ottla.broker.observability.event_log import EventLog
 from ottla.broker.observability.metrics import Metrics
-from ottla.broker.security.listener_security import ListenerSecurity
+from ottla.broker.security.listener_security import ListenerSecurity, controller_listener_names, inter_broker_security
 from ottla.broker.threads import in_thread
 
 log = EventLog("tls")
@@ -31,6 +31,7 @@ CHECK_S: Final = 5.0
 EXPIRY_WARNING_MS: Final = 30 * 24 * 3600 * 1000
 """A certificate that expires within this time causes a daily warning."""
 _DAY_MS: Final = 24 * 3600 * 1000
+_AS_VERSION_3: Final = "as version 3, for example with a subjectAltName in the -extfile of `openssl x509 -req`"
 _KEYS: Final = (
     "ssl.keystore.location",
     "ssl.keystore.password",
@@ -94,8 +95,8 @@ class ListenerTls:
             values["ssl.client.auth"] = "none"
         try:
             own = own_store(values)
-            if not own.key or not own.chain:
-                raise InvalidKeyStore("the key store has no key with a certificate")
+            check_key(own)
+            _check_version(own, values, is_verified=_serves_nodes(self.security, config))
             trusted = trusted_certificates(values)
             if values["ssl.client.auth"] != "none" and not trusted:
                 raise InvalidKeyStore("ssl.client.auth needs a trust store")
@@ -110,6 +111,10 @@ class ListenerTls:
             )
         except (ValueError, OSError) as error:  # includes InvalidKeyStore
             raise InvalidConfig(f"Listener {self.security.name} cannot use TLS: {error}.") from error
+        if values["ssl.client.auth"] != "none" and is_version_1(own.chain[0]):  # its CA probably issues no others
+            reason = f"{_store_name(values)} has an X.509 version 1 certificate, and Ottla cannot verify such clients"
+            remedy = f"issue the clients' certificates {_AS_VERSION_3}"
+            log.warning("client_certificates_need_version_3", listener=self.security.name, reason=reason, remedy=remedy)
         self._rules = rules
         return settings, min(map(expiry_of, own.chain))
 
@@ -137,6 +142,10 @@ class ClientTls:
         values = _values(self._security, config)
         try:
             own = own_store(values) if values["ssl.keystore.key"] or values["ssl.keystore.location"] else KeyStore()
+            if own.key:
+                check_key(own)
+                is_requested = values["ssl.client.auth"] != "none" and not self._security.has_sasl
+                _check_version(own, values, is_verified=is_requested and _serves_nodes(self._security, config))
             return TlsClientSettings(
                 certificates=own.chain,
                 key=own.key,
@@ -147,6 +156,28 @@ class ClientTls:
             )
         except (ValueError, OSError) as error:
             raise InvalidConfig(f"This node cannot use TLS on listener {self._security.name}: {error}.") from error
+
+
+def _serves_nodes(security: ListenerSecurity, config: BrokerConfig) -> bool:
+    """Return whether nodes connect to this listener. A controller connects to itself, but a broker does not."""
+    voters = config.names("controller.quorum.voters")
+    if security.name in controller_listener_names(config):
+        return True
+    is_alone = len(voters) <= 1 and len(config.names("process.roles")) != 1
+    return not is_alone and security.name == inter_broker_security(config).name
+
+
+def _check_version(own: KeyStore, values: Mapping[str, Any], *, is_verified: bool) -> None:
+    """Raise `InvalidKeyStore` for a certificate that nodes would have to verify, and cannot."""
+    if is_verified and is_version_1(own.chain[0]):
+        raise InvalidKeyStore(
+            f"{_store_name(values)} has an X.509 version 1 certificate, which Ottla's nodes cannot verify when they "
+            f"connect to each other: issue it again {_AS_VERSION_3}"
+        )
+
+
+def _store_name(values: Mapping[str, Any]) -> str:
+    return "ssl.keystore.certificate.chain" if values["ssl.keystore.key"] else str(values["ssl.keystore.location"])
 
 
 def _values(security: ListenerSecurity, config: BrokerConfig) -> dict[str, Any]:
