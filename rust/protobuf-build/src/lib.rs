@@ -28,7 +28,8 @@ impl Builder {
     pub fn search_dir_for_protos(&mut self, directory: &str) -> &mut Self {
         let entries = fs::read_dir(directory).unwrap_or_else(|error| panic!("cannot list {directory}: {error}"));
         let paths = entries.map(|entry| entry.expect("cannot read a directory entry").path());
-        self.inputs.extend(paths.filter(|path| path.extension().is_some_and(|extension| extension == "proto")));
+        self.inputs
+            .extend(paths.filter(|path| path.extension().is_some_and(|extension| extension == "proto")));
         self
     }
 
@@ -55,7 +56,10 @@ impl Builder {
             .inputs(&self.inputs)
             .includes(&self.includes)
             .out_dir(&output)
-            .customize(protobuf_codegen_pure::Customize { gen_mod_rs: Some(true), ..Default::default() })
+            .customize(protobuf_codegen_pure::Customize {
+                gen_mod_rs: Some(true),
+                ..Default::default()
+            })
             .run()
             .expect("cannot generate Rust code from the .proto files");
     }
