@@ -55,6 +55,8 @@ class ScramCredential(Struct, frozen=True, kw_only=True):
     stored_key: bytes
     server_key: bytes
     iterations: int
+    alternative: ScramCredential | None = None
+    """A second password with the same salt and iterations, which is accepted during a rotation."""
 
 
 def salted_password(mechanism: str, password: str, salt: bytes, iterations: int) -> bytes:
@@ -150,6 +152,8 @@ class ScramServer:
         client_key = bytes(a ^ b for a, b in zip(proof, signature, strict=False))
         stored_key = hashlib.new(hash_name, client_key).digest()
         is_right = hmac.compare_digest(stored_key, credential.stored_key) and len(proof) == len(signature)
+        if not is_right and credential.alternative is not None:
+            return self._final(text, credential.alternative)
         if not is_right or found["nonce"] not in self._nonces or binding != self._gs2.encode():
             raise AuthenticationFailed(f"the password of {self.name!r} is wrong, or there is no such user")
         self.is_complete = True

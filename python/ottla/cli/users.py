@@ -107,7 +107,8 @@ def delete(
     async def mechanisms(admin: Admin) -> list[str]:
         known = (await admin.access.users()).get(name)
         if not known:
-            raise KafkaError(ErrorCode.RESOURCE_NOT_FOUND, f"there is no user {name}")
+            text = f"there is no user {name} in the metadata; one that sasl.jaas.config defines is removed there"
+            raise KafkaError(ErrorCode.RESOURCE_NOT_FOUND, text)
         return list(known)
 
     if not yes:

@@ -16,8 +16,8 @@ from functools import lru_cache, partial
 from typing import TYPE_CHECKING, Final, Protocol
 
 import trio
+from msgspec.structs import replace
 
-from ottla._auth.jaas import SCRAM_USER_OPTION
 from ottla._auth.principals import parse_kerberos_rules, user
 from ottla._auth.scram import (
     ITERATIONS_MIN,
@@ -26,8 +26,6 @@ from ottla._auth.scram import (
     AuthenticationUnavailable,
     ScramCredential,
     ScramServer,
-    credential_of,
-    salted_password,
     unknown_credential,
 )
 from ottla._protocol.codec import decode_request
@@ -50,6 +48,13 @@ from ottla.broker.network.connection import (
     Response,
 )
 from ottla.broker.observability.event_log import EventLog
+from ottla.broker.security.core.configured_users import (
+    ConfiguredUser,
+    configured_users,
+    impersonates_node,
+    listener_users,
+    password_credential,
+)
 from ottla.broker.security.core.oauth import OAUTHBEARER, OauthServer
 from ottla.broker.security.core.plain import PLAIN, PlainServer, users_of
 from ottla.broker.security.core.tokens import hmac_of, password_of, token_credential
@@ -106,6 +111,7 @@ class Authentication:
         )
         self._typical: dict[str, tuple[object, ScramCredential]] = {}
         """A cache for `_typical_credential`. By mechanism: the credential records that it scanned, and its result."""
+        self._reserved: tuple[BrokerConfig | None, dict[str, ConfiguredUser]] = None, {}
         self.threads = trio.CapacityLimiter(_KERBEROS_THREADS)
         self.metrics = metrics
         self.providers: dict[str, IdentityProvider] = {}
@@ -141,31 +147,29 @@ class Authentication:
     def _credential(self, security: ListenerSecurity, mechanism: str, name: str, is_token: bool) -> ScramCredential:
         # Computed for every name, so that response times do not reveal which users exist.
         unknown = unknown_credential(mechanism, name, like=self._typical_credential(mechanism))
-        password = self._configured_users(security, mechanism).get(name)
+        own, reserved = listener_users(security, self.config(), mechanism).get(name), self._reserved_users()
         image = self.image()
         if is_token:
             token = image.records_by_key(DelegationTokenRecord).get(name)
             secret = self.config().text("delegation.token.secret.key")
             if isinstance(token, DelegationTokenRecord) and secret and token.expiration_timestamp > wall_ms():
-                return _token_credential(mechanism, name, secret)
+                is_forged = impersonates_node(reserved, owner=token.owner, requester=token.requester)
+                return unknown if is_forged else _token_credential(mechanism, name, secret)
+        elif own is not None and own.passwords:
+            first, *more = (password_credential(mechanism, p, unknown.salt, unknown.iterations) for p in own.passwords)
+            return replace(first, alternative=more[0]) if more else first
         else:
             found = image.records_by_key(UserScramCredentialRecord).get((name, MECHANISMS[mechanism]))
+            # A record may come from a restore or from Kafka, or be older than the setting that reserves its name.
             if isinstance(found, UserScramCredentialRecord):
-                return _stored(found)
-            if password:
-                return _node_credential(mechanism, password, unknown.salt, unknown.iterations)
+                stored = _stored(found)
+                return stored if name not in reserved or reserved[name].has(mechanism, stored) else unknown
         return unknown
 
-    def _configured_users(self, security: ListenerSecurity, mechanism: str) -> dict[str, str]:
-        """Return the passwords in the listener's JAAS configuration, by name. A new cluster has no other users yet."""
-        config = self.config()
-        if (login := security.login(config, mechanism)) is None:
-            return {}
-        users = users_of(login.options, SCRAM_USER_OPTION)
-        key = security.node_mechanism_key(config)
-        if key and config.text(key) == mechanism and "username" in login.options:
-            users[login.options["username"]] = login.options.get("password", "")
-        return users
+    def _reserved_users(self) -> dict[str, ConfiguredUser]:
+        if (config := self.config()) != self._reserved[0]:
+            self._reserved = config, configured_users(config)
+        return self._reserved[1]
 
     def _typical_credential(self, mechanism: str) -> ScramCredential:
         """Return a credential with the most common parameters, as a template for the decoys of unknown users.
@@ -217,12 +221,6 @@ async def expire_tokens(
 def _token_credential(mechanism: str, token_id: str, secret: str) -> ScramCredential:
     """Derive a token's SCRAM credential. Cached, because it takes several milliseconds."""
     return token_credential(mechanism, token_id, password_of(hmac_of(token_id, secret)), secret)
-
-
-@lru_cache(maxsize=1024)
-def _node_credential(mechanism: str, password: str, salt: bytes, iterations: int) -> ScramCredential:
-    salted = salted_password(mechanism, password, salt, iterations)
-    return credential_of(mechanism, salted, salt=salt, iterations=iterations)
 
 
 def _stored(record: UserScramCredentialRecord) -> ScramCredential:

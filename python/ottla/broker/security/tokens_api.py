@@ -25,6 +25,7 @@ from ottla.broker.metadata.core.held_records import DelegationTokenRecord
 from ottla.broker.metadata.runtime import MetadataPublisher
 from ottla.broker.network.context import RequestContext
 from ottla.broker.observability.event_log import EventLog
+from ottla.broker.security.core.configured_users import configured_users, impersonates_node
 from ottla.broker.security.core.tokens import hmac_of
 from ottla.broker.security.runtime import AccessControl
 from ottla.errors import ErrorCode, KafkaError
@@ -66,7 +67,10 @@ class TokenApi:
         error = ErrorCode.NONE
         if not _may_use_token_apis(context):
             error = ErrorCode.DELEGATION_TOKEN_REQUEST_NOT_ALLOWED
-        elif owner != requester and not self._allows(context, Operation.CREATE_TOKENS, ResourceType.USER, owner):
+        elif owner != requester and (
+            not self._allows(context, Operation.CREATE_TOKENS, ResourceType.USER, owner)
+            or impersonates_node(configured_users(self.metadata.broker_config), owner=owner, requester=requester)
+        ):
             error = ErrorCode.DELEGATION_TOKEN_AUTHORIZATION_FAILED
         elif any(renewer.principal_type != USER for renewer in request.renewers):
             error = ErrorCode.INVALID_PRINCIPAL_TYPE

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections import Counter
 from dataclasses import dataclass
 
+from msgspec.structs import replace
+
 from ottla._protocol.messages.alter_user_scram_credentials import (
     AlterUserScramCredentialsRequest,
     AlterUserScramCredentialsResponse,
@@ -23,6 +25,7 @@ from ottla.broker.metadata.core.held_records import UserScramCredentialRecord
 from ottla.broker.metadata.runtime import MetadataPublisher
 from ottla.broker.network.context import RequestContext
 from ottla.broker.network.time_slices import pause
+from ottla.broker.security.core.configured_users import rejected_upsertions
 from ottla.errors import ErrorCode, KafkaError
 
 
@@ -60,6 +63,18 @@ class UserApi:
     async def handle_alter_user_scram_credentials(
         self, context: RequestContext, request: AlterUserScramCredentialsRequest
     ) -> AlterUserScramCredentialsResponse:
+        """Forward the request without this broker's configured users, which a separate controller does not know."""
+        reserved = rejected_upsertions(request, self.metadata.broker_config)
+        deletions = tuple(gone for gone in request.deletions if gone.name not in reserved)
+        upsertions = tuple(new for new in request.upsertions if new.name not in reserved)
+        response = await self._forward(replace(request, deletions=deletions, upsertions=upsertions))
+        rejected = (
+            AlterUserScramCredentialsResult(user=name, error_code=ErrorCode.UNACCEPTABLE_CREDENTIAL, error_message=text)
+            for name, text in reserved.items()
+        )
+        return replace(response, results=(*response.results, *rejected))
+
+    async def _forward(self, request: AlterUserScramCredentialsRequest) -> AlterUserScramCredentialsResponse:
         try:
             response: AlterUserScramCredentialsResponse = await self.controller.handle(request)
             return response

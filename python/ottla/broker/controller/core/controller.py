@@ -116,7 +116,7 @@ class Controller:
         self.directories: Final = DirectoryControl(self.metadata, self.cluster)
         self.features: Final = FeatureControl(self.metadata, config)
         self.acls: Final = AclControl(self.metadata, random)
-        self.credentials: Final = CredentialControl(self.metadata)
+        self.credentials: Final = CredentialControl(self.metadata, config)
         self.tokens: Final = TokenControl(self.metadata, config, random)
         self.quotas: Final = QuotaControl(self.metadata)
         self.mirrors: Final = MirrorControl(self.metadata, self.replication, config, random)

@@ -13,23 +13,27 @@ from ottla._protocol.messages.alter_user_scram_credentials import (
     ScramCredentialDeletion,
     ScramCredentialUpsertion,
 )
+from ottla.broker.config import BrokerConfig
 from ottla.broker.controller.core.result import ControllerResult, Rejected
 from ottla.broker.metadata.core.delta import MetadataDelta
 from ottla.broker.metadata.core.held_records import RemoveUserScramCredentialRecord, UserScramCredentialRecord
 from ottla.broker.metadata.core.records import MetadataRecord
+from ottla.broker.security.core.configured_users import rejected_upsertions
 from ottla.errors import ErrorCode
 
 
 class CredentialControl:
     """Handler of AlterUserScramCredentials."""
 
-    def __init__(self, metadata: MetadataDelta) -> None:
+    def __init__(self, metadata: MetadataDelta, config: BrokerConfig) -> None:
         self._metadata = metadata
+        self._config = config
 
     def alter(self, request: AlterUserScramCredentialsRequest) -> ControllerResult[AlterUserScramCredentialsResponse]:
         """Apply the changes and return one result per user. A user may appear only once in a request."""
         named = Counter([*(deletion.name for deletion in request.deletions), *(new.name for new in request.upsertions)])
         known = {(c.name, c.mechanism) for c in self._metadata.records_of_type(UserScramCredentialRecord)}
+        reserved = rejected_upsertions(request, self._config)
         records: list[MetadataRecord] = []
         results: dict[str, AlterUserScramCredentialsResult] = {}
         changes: Sequence[ScramCredentialDeletion | ScramCredentialUpsertion] = (
@@ -42,6 +46,8 @@ class CredentialControl:
             try:
                 if named[change.name] > 1:
                     raise Rejected(ErrorCode.DUPLICATE_RESOURCE, "A user can be changed only once in a request.")
+                if change.name in reserved:
+                    raise Rejected(ErrorCode.UNACCEPTABLE_CREDENTIAL, reserved[change.name])
                 records.append(_record(change, known))
             except Rejected as rejected:
                 results[change.name] = AlterUserScramCredentialsResult(

@@ -19,6 +19,7 @@ from ottla.broker.controller.core.result import ControllerResult, RandomSource
 from ottla.broker.metadata.core.delta import MetadataDelta
 from ottla.broker.metadata.core.held_records import DelegationTokenRecord, RemoveDelegationTokenRecord
 from ottla.broker.metadata.core.records import MetadataRecord
+from ottla.broker.security.core.configured_users import configured_users, impersonates_node
 from ottla.broker.security.core.tokens import hmac_of
 from ottla.errors import ErrorCode
 
@@ -105,6 +106,8 @@ class TokenControl:
         secret = self._config.text(SECRET)
         if not secret:
             return ControllerResult(response=replace(reply, error_code=ErrorCode.DELEGATION_TOKEN_AUTH_DISABLED))
+        if impersonates_node(configured_users(self._config), owner=owner, requester=requester):
+            return ControllerResult(response=replace(reply, error_code=ErrorCode.DELEGATION_TOKEN_AUTHORIZATION_FAILED))
         lifetime_ms = self._config.integer("delegation.token.max.lifetime.ms")
         if request.max_lifetime_ms > 0:
             lifetime_ms = min(lifetime_ms, request.max_lifetime_ms)
