@@ -13,6 +13,7 @@ from datetime import UTC, datetime, timedelta
 from functools import partial
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import httpx
 import pytest
@@ -118,6 +119,16 @@ def test_jaas_files_of_connect_and_of_the_registry(tmp_path: Path, monkeypatch: 
     realm = {"authentication.realm": "SchemaRegistry-Props", "authentication.roles": "admin"}
     registry = PortSecurity({"authentication.method": "BASIC", **realm})
     assert [accepts(registry, text) for text in ("bob:pw", "bob:other", "carol:pw")] == [True, False, False]
+    for other in (
+        {"ottla.bearer.token": "t"},
+        {"oauthbearer.expected.issuer": "https://issuer"},
+        {"ottla.password.file": str(tmp_path / "connect")},
+        {"authentication.realm": "KafkaConnect"},
+        {"authentication.method": "NONE"},
+        {"authentication.method": "CLUSTER"},
+    ):
+        with pytest.raises(InvalidConfig, match=r"authentication\.roles would not be enforced"):
+            PortSecurity({"authentication.method": "BASIC", **realm, **other}, cluster=Mock())
 
 
 @pytest.mark.parametrize(
@@ -127,6 +138,10 @@ def test_jaas_files_of_connect_and_of_the_registry(tmp_path: Path, monkeypatch: 
         ({"authentication.method": "BEARER"}, "set oauthbearer.jwks.endpoint.url"),
         ({"oauthbearer.expected.audience": "kafka"}, "set oauthbearer.jwks.endpoint.url"),
         ({"ottla.oauthbearer.required.scopes": "admin"}, "set oauthbearer.jwks.endpoint.url"),
+        ({"authentication.realm": "SR"}, "realm would not be enforced"),
+        ({"authentication.realm": "SR", "ottla.password.file": "f"}, "realm would not be enforced"),
+        ({"java.security.auth.login.config": "f"}, "config would not be enforced"),
+        ({"oauthbearer.sub.claim.name": "email"}, "name would not be enforced"),
         ({"authentication.method": "DIGEST"}, "must be one of"),
         ({"rest.extension.classes": "com.example.Login"}, "rest.extension.classes"),
         ({"ottla.password.file": "/dev/null"}, "has no user"),

@@ -100,6 +100,11 @@ def _provider(name: str, settings: Mapping[str, str], environment: Mapping[str, 
     if factory is None:
         known = ", ".join(_PACKAGE + known for known in _BY_CLASS)
         raise InvalidPlaceholder(f"{PROVIDERS}.{name}.class is {kind or 'not set'}; use one of {known}")
+    restriction = "param.allowlist.pattern" if factory is _environment else "param.allowed.paths"
+    for key in below(f"{PROVIDERS}.{name}.", settings).keys() - {"class", restriction}:
+        raise InvalidPlaceholder(
+            f"{PROVIDERS}.{name}.{key} would not be enforced: use {PROVIDERS}.{name}.{restriction}"
+        )
     return factory(below(f"{PROVIDERS}.{name}.param.", settings), environment)
 
 

@@ -37,7 +37,9 @@ class PasswordFile:
         self._version = file_versions(path)
         self._passwords = self._load()
         if not self._passwords:
-            raise ValueError(f"{path} has no user with a password" + (" and an accepted role" if roles else ""))
+            raise ValueError(
+                f"{path} has no user with a password" + (" and a role in authentication.roles" if roles else "")
+            )
 
     def accepts(self, user: str, password: str) -> bool:
         """Return whether the password is the user's, in a time that does not reveal how much of it is."""
@@ -71,6 +73,16 @@ class PasswordFile:
         return passwords
 
 
+def requires_role(roles: Collection[str]) -> bool:
+    """Return whether a value of `authentication.roles` excludes any user."""
+    return {"*", "**"}.isdisjoint(roles)
+
+
+def jaas_file_of_environment() -> str | None:
+    """Return the JAAS file that `KAFKA_OPTS` or `SCHEMA_REGISTRY_OPTS` passes to a JVM."""
+    return file_of_jvm_options(" ".join(os.environ.get(name, "") for name in ("KAFKA_OPTS", "SCHEMA_REGISTRY_OPTS")))
+
+
 def from_jaas(path: str | None, section: str, roles: Collection[str]) -> PasswordFile:
     """Open the password file that a `PropertyFileLoginModule` names in a section of a JAAS file.
 
@@ -80,10 +92,12 @@ def from_jaas(path: str | None, section: str, roles: Collection[str]) -> Passwor
         OSError: A file cannot be read.
         ValueError: A file is malformed, or there is no JAAS file.
     """
-    options = " ".join(os.environ.get(name, "") for name in ("KAFKA_OPTS", "SCHEMA_REGISTRY_OPTS"))
-    if not (path := path or file_of_jvm_options(options)):
+    if not (path := path or jaas_file_of_environment()):
         raise ValueError("there is no password file")
     module = parse_login_file(Path(path).read_text(), section)
     if not module.name.endswith(".PropertyFileLoginModule") or "file" not in module.options:
         raise ValueError(f'section {section} of {path} must have a PropertyFileLoginModule with file="..."')
-    return PasswordFile(module.options["file"], None if module.name.startswith("org.apache.kafka.") else roles)
+    has_roles = not module.name.startswith("org.apache.kafka.")
+    if requires_role(roles) and not has_roles:
+        raise ValueError(f"authentication.roles would not be enforced, because {module.name} has no roles")
+    return PasswordFile(module.options["file"], roles if has_roles else None)

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import base64
 import logging
+import re
 import time
 from collections.abc import Mapping
 from contextlib import suppress
@@ -30,9 +31,10 @@ from ottla._config.definition import (
     by_name,
     one_of,
 )
-from ottla._config.reader import read
+from ottla._config.reader import did_you_mean, read
+from ottla._config.unenforced import unenforced
 from ottla._http.listener import is_exposed
-from ottla._http.passwords import JAAS_FILE, PasswordFile, from_jaas
+from ottla._http.passwords import JAAS_FILE, PasswordFile, from_jaas, requires_role
 from ottla._http.tls import TLS_KEYS, Tls
 
 if TYPE_CHECKING:
@@ -50,6 +52,8 @@ FAILURE_DELAY_S: Final = 0.1
 """The delay before a rejection of credentials, as with the broker's `connection.failed.authentication.delay.ms`."""
 _HTTPS_PREFIX: Final = "listeners.https."
 _METHOD: Final = "authentication.method"
+_REALM: Final = "authentication.realm"
+_ROLES: Final = "authentication.roles"
 _JWKS: Final = "oauthbearer.jwks.endpoint.url"
 _ISSUER: Final = "oauthbearer.expected.issuer"
 _AUDIENCE: Final = "oauthbearer.expected.audience"
@@ -64,10 +68,8 @@ KEYS: Final = by_name(
             valid=one_of("NONE", "BASIC", "BEARER", "CLUSTER", any_case=True),
             documentation="The logins to require, as in Confluent's registry. CLUSTER: the cluster's users and ACLs.",
         ),
-        ConfigKey(
-            "authentication.realm", STRING, "", documentation="The JAAS section that names the file of Basic logins."
-        ),
-        ConfigKey("authentication.roles", LIST, "*", documentation="The roles in that file that may log in."),
+        ConfigKey(_REALM, STRING, "", documentation="The JAAS section that names the file of Basic logins."),
+        ConfigKey(_ROLES, LIST, "*", documentation="The roles in that file that may log in."),
         ConfigKey("authentication.skip.paths", LIST, "", documentation="Exact paths that need no password or token."),
         ConfigKey(
             "rest.extension.classes",
@@ -99,6 +101,37 @@ KEYS: Final = by_name(
 )
 NAMES: Final = frozenset((*KEYS, *TLS_KEYS))
 """The settings of a port, without their `listeners.https.` variants."""
+_PROTECTION: Final = re.compile(
+    r"(listeners\.https|listener\.name|ssl|authentication|(ottla\.)?oauthbearer|ottla\.(passwords?|bearer))\."
+    r"|confluent\.(metadata|schema\.registry\.(auth|acl))|.*authoriz|(admin\.listeners|response\.http\.headers\.config)$"
+    r"|(hsts\.header|dos\.filter|network\.traffic\.rate\.limit)\.enabled?$"
+)
+"""Matches the settings that protect a port of Kafka Connect or of Confluent's registry."""
+_WITHOUT_RESTRICTION: Final = re.compile(
+    r"ssl\.((key|trust)store\.type|protocol|(key|trust)manager\.algorithm|secure\.random\.implementation"
+    r"|keystore\.(reload|watch\.location)|principal\.mapping\.rules)"
+)
+
+
+def check_port_settings(settings: Mapping[str, str], *, has_https: bool) -> None:
+    """Raise `InvalidConfig` for a setting that would protect a Java service's port, and not this one.
+
+    It is for services that tolerate unknown names. `has_https` says whether any of their listeners uses TLS.
+    """
+    for name, text in settings.items():
+        own = name.removeprefix(_HTTPS_PREFIX)
+        is_off = (
+            text.strip().lower() in ("", "false", "none") and name != "admin.listeners"
+        )  # empty, it disables /admin
+        if is_off or not _PROTECTION.match(name) or _WITHOUT_RESTRICTION.fullmatch(own):
+            continue
+        if own not in (NAMES if own == name else TLS_KEYS):
+            step = f"Ottla has no such setting{did_you_mean(name, NAMES) or ', so remove it'}"
+            raise InvalidConfig([unenforced(name, step)])
+        if own in TLS_KEYS and not own.startswith(("ssl.truststore.", "ssl.ca.", "ssl.endpoint.")) and not has_https:
+            raise InvalidConfig(
+                [unenforced(name, "it needs HTTPS, so give listeners an https:// entry and a key store")]
+            )
 
 
 def tls_settings(settings: Mapping[str, Any]) -> Mapping[str, Any]:
@@ -106,7 +139,8 @@ def tls_settings(settings: Mapping[str, Any]) -> Mapping[str, Any]:
     own = {name.removeprefix(_HTTPS_PREFIX): v for name, v in settings.items() if name.startswith(_HTTPS_PREFIX)}
     # Always keep an unprefixed `ssl.client.auth`. Kafka ignores it if prefixed settings exist, which leaves the port
     # open to clients without a certificate.
-    return {name: v for name, v in settings.items() if name.startswith("ssl.client.auth")} | own if own else settings
+    kept = ("ssl.client.auth", "ssl.enabled.protocols")
+    return {name: v for name, v in settings.items() if name.startswith(kept)} | own if own else settings
 
 
 def peer_settings(settings: Mapping[str, Any], trust_store: Mapping[str, str]) -> dict[str, Any]:
@@ -167,10 +201,11 @@ class PortSecurity:
         self._is_insecure, self._open_paths = values[INSECURE], values["authentication.skip.paths"]
         methods = {method.upper() for method in values[_METHOD]}
         has_basic = "BASIC" in methods or values["rest.extension.classes"] or values[PASSWORD_FILE]
-        self._passwords = _passwords(values) if has_basic else None
         self._token: str = values["ottla.bearer.token"]
         has_token_rules = any(values[name] for name in (_JWKS, _ISSUER, _AUDIENCE, _SCOPES))
         has_provider = has_token_rules or ("BEARER" in methods and not self._token)
+        _check_login_rules(values, has_jaas=bool(has_basic and not values[PASSWORD_FILE]), has_provider=has_provider)
+        self._passwords = _passwords(values) if has_basic else None
         self._provider = _provider(values) if has_provider else None
         has_other = has_basic or has_provider or self._token or (self.tls is not None and self.tls.requires_certificate)
         if "CLUSTER" in methods and (cluster is None or has_basic or has_provider or self._token):
@@ -277,12 +312,28 @@ class PortSecurity:
                     await trio.to_thread.run_sync(source.refresh, abandon_on_cancel=True)
 
 
+def _check_login_rules(values: Mapping[str, Any], *, has_jaas: bool, has_provider: bool) -> None:
+    """Raise `InvalidConfig` for a rule that one of the port's logins would bypass, or that belongs to none."""
+    if requires_role(values[_ROLES]) and (not has_jaas or has_provider or values["ottla.bearer.token"]):
+        step = (
+            f"only the users of {_METHOD}=BASIC and {_REALM} have roles, and the port must have no token and no "
+            f"{PASSWORD_FILE}. Remove it, and restrict tokens with {_SCOPES} or the cluster's users with ACLs"
+        )
+        raise InvalidConfig([unenforced(_ROLES, step)])
+    for name in (_REALM, JAAS_FILE):
+        if values[name] and not has_jaas:
+            raise InvalidConfig([unenforced(name, f"it needs {_METHOD}=BASIC, and no {PASSWORD_FILE}")])
+    for name in ("oauthbearer.sub.claim.name", "oauthbearer.scope.claim.name"):
+        if values[name] != KEYS[name].default and not has_provider:
+            raise InvalidConfig([unenforced(name, f"set {_JWKS} or {_ISSUER}")])
+
+
 def _passwords(values: Mapping[str, Any]) -> PasswordFile:
     try:
         if values[PASSWORD_FILE]:
             return PasswordFile(values[PASSWORD_FILE])
-        section = values["authentication.realm"] or "KafkaConnect"
-        return from_jaas(values[JAAS_FILE], section, values["authentication.roles"])
+        section = values[_REALM] or "KafkaConnect"
+        return from_jaas(values[JAAS_FILE], section, values[_ROLES])
     except (OSError, ValueError) as error:
         text = f"Set {PASSWORD_FILE} to a file of user=password lines, or {JAAS_FILE} to a JAAS file."
         raise _invalid(PASSWORD_FILE, f"Basic authentication cannot be set up: {error}. {text}") from error

@@ -24,7 +24,7 @@ from ottla.broker.batching import RequestBatch
 from ottla.broker.config import BrokerConfig, check_broker_config
 from ottla.broker.config.bucket import URL, check_bucket_settings, check_needs_no_bucket
 from ottla.broker.config.endpoints import Endpoint
-from ottla.broker.config.protection import check_protection
+from ottla.broker.config.protection import check_misplaced, check_protection
 from ottla.broker.config.roles import (
     Membership,
     advertised_listeners,
@@ -406,6 +406,7 @@ class Server:
         self.config = _load_config(settings)
         check_broker_config(self.config)
         check_protection(self.config.static)
+        check_misplaced(self.config)
         check_bucket_settings(self.config)
         self.add_partitions: AddPartitions | None = None
         """A test hook that verifies transactional writes in place of the transaction coordinator."""

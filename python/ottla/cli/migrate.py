@@ -30,12 +30,15 @@ LAST_PASS_S = 10.0
 def _settings(servers: str, file: Path | None, *, is_source: bool) -> Mapping[str, str]:
     """Return the settings in `file`. The command line's address overrides the file's, which overrides the default."""
     from ottla._config.properties import InvalidProperties, decode_properties, parse_properties
+    from ottla._config.unenforced import client_tls_errors
     from ottla.client.lowlevel import ADMIN
 
     try:
         found = parse_properties(decode_properties(file.read_bytes())) if file else {}
     except InvalidProperties as error:
         raise typer.BadParameter(str(error)) from error
+    for unenforced in client_tls_errors(found):
+        raise typer.BadParameter(f"{file}: {unenforced.message}")
     if file or is_source:
         # Set the protocol explicitly, so that the client does not use the credentials in OTTLA_CLIENT_CONFIG.
         found.setdefault("security.protocol", "PLAINTEXT")

@@ -12,6 +12,7 @@ from typing import Any, Final
 from ottla._config.definition import HIDDEN, ConfigError, ConfigKey, ConfigType, InvalidConfig, Valid, parse_type
 from ottla._config.providers import InvalidPlaceholder
 from ottla._config.reader import below, read
+from ottla._config.unenforced import client_tls_errors
 from ottla.connect import plugins
 from ottla.connect.access import current
 from ottla.connect.api import ConnectError
@@ -177,6 +178,8 @@ class _Validation:
             if setting and client in ("producer", "consumer", "admin") and not worker.allows_override(setting):
                 text = f"the worker's connector.client.config.override.policy does not allow {name}"
                 self.found[name] = Checked(ConfigKey(name, ConfigType.STRING, None), self.config[name], [text])
+        for error in client_tls_errors({name: text for name, text in self.config.items() if ".override." in name}):
+            self.found[error.name] = Checked(ConfigKey(error.name, ConfigType.STRING, None), None, [error.message])
 
     def _check_worker_limits(self) -> None:
         worker, tasks = read_config(WorkerConfig, self._worker), self.found["tasks.max"]

@@ -384,7 +384,13 @@ def delete_config(state: Subjects, subject: str | None) -> Change:
     return Change(state.configs[subject], [(encode_key(CONFIG, subject), None)])
 
 
+def _may_change_mode(state: Subjects) -> None:
+    if not state.defaults.is_mode_mutable:
+        raise not_permitted("Mode changes are not allowed: the registry has mode.mutability=false")
+
+
 def set_mode(state: Subjects, subject: str | None, body: object, *, force: bool = False) -> Change:
+    _may_change_mode(state)
     mode = str(body.get("mode", "")).upper() if isinstance(body, dict) else ""
     if mode not in MODES:
         raise RegistryError(42204, f"Invalid mode. Valid values are {', '.join(MODES)}")
@@ -396,6 +402,7 @@ def set_mode(state: Subjects, subject: str | None, body: object, *, force: bool 
 
 
 def delete_mode(state: Subjects, subject: str | None) -> Change:
+    _may_change_mode(state)
     if subject not in state.modes:
         if subject is not None:
             raise subject_not_found(subject)

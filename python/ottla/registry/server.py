@@ -33,7 +33,7 @@ async def run(
     Raises:
         KafkaError: The schemas topic cannot be created or read.
     """
-    schemas = SchemasTopic(settings.client, settings.topic, timeout_ms=timeout_ms)
+    schemas = SchemasTopic(settings.client, settings.topic, settings.defaults, timeout_ms=timeout_ms)
     stop = trio.Event()
 
     async with trio.open_nursery() as nursery:

@@ -7,7 +7,7 @@ import re
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field, replace
 from functools import lru_cache
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from ottla._common.issued_ids import ISSUED_IDS
 from ottla.registry.contexts import DEFAULT_CONTEXT, context_of, qualify, scopes, split
@@ -55,10 +55,19 @@ def _parse(schema_type: str, text: str, references: tuple[tuple[str, str], ...])
     return FORMATS[schema_type](text, dict(references))
 
 
+class Defaults(NamedTuple):
+    """What the registry's own settings decide. Records in the topic override the first two."""
+
+    level: str = DEFAULT_LEVEL
+    validates_new_schemas: bool = True
+    is_mode_mutable: bool = True
+
+
 @dataclass(slots=True)
 class Subjects:
     """The versions and settings of all subjects. The subject None holds the settings of the default context."""
 
+    defaults: Defaults = field(default_factory=Defaults, compare=False)
     versions: dict[str, dict[int, SchemaRecord]] = field(default_factory=dict)
     configs: dict[str | None, dict[str, Any]] = field(default_factory=dict)
     modes: dict[str | None, str] = field(default_factory=dict)
@@ -207,7 +216,8 @@ class Subjects:
 
     def config(self, subject: str | None) -> dict[str, Any]:
         """Return the settings in effect for a subject, with those that it inherits."""
-        found: dict[str, Any] = {"compatibilityLevel": DEFAULT_LEVEL}
+        found: dict[str, Any] = {"compatibilityLevel": self.defaults.level}
+        found |= {} if self.defaults.validates_new_schemas else {"validateNewSchemas": False}
         for scope in reversed(scopes(subject)):
             found |= {key: value for key, value in self.configs.get(scope, {}).items() if value is not None}
         return found

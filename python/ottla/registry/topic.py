@@ -24,7 +24,7 @@ from ottla.registry.bounded import run_bounded
 from ottla.registry.changes import Change, Records
 from ottla.registry.errors import RegistryError
 from ottla.registry.records import NOOP, encode_key
-from ottla.registry.subjects import Subjects
+from ottla.registry.subjects import Defaults, Subjects
 
 log = logging.getLogger("ottla.registry")
 
@@ -56,8 +56,8 @@ class SchemasTopic:
         writer: The latest announcement, if there is one.
     """
 
-    def __init__(self, servers: str | Mapping[str, str], topic: str, *, timeout_ms: int) -> None:
-        self.subjects = Subjects()
+    def __init__(self, servers: str | Mapping[str, str], topic: str, defaults: Defaults, *, timeout_ms: int) -> None:
+        self.subjects = Subjects(defaults)
         self.ready = trio.Event()
         self.own = Writer(id=uuid.uuid4().hex, url="")
         self.writer: Writer | None = None

@@ -9,20 +9,41 @@ import re
 from collections.abc import Mapping
 from typing import Final
 
-from ottla.broker.config import BROKER_KEYS, InvalidConfig
+from ottla.broker.config import BROKER_KEYS, BrokerConfig, InvalidConfig
+from ottla.broker.config.effective import listener_key
 
 _MISSING: Final[Mapping[str, str]] = {
     "principal.builder.class": "principal builders",
     "client.quota.callback.class": "callbacks for client quotas",
     "create.topic.policy.class.name": "policies",
     "alter.config.policy.class.name": "policies",
+    "sasl.server.callback.handler.class": "custom callback handlers",
+    "sasl.oauthbearer.jwt.validator.class": "custom token validators",
+    "ssl.engine.factory.class": "custom TLS engines",
+    "ssl.provider": "Java's security providers",
+    "security.providers": "Java's security providers",
+    "ssl.trustmanager.algorithm": "custom trust managers",
 }
 """Keys that must keep their default value, each with the unsupported feature that another value would need."""
+_BUILT_IN: Final = re.compile(r"org\.apache\.kafka\.common\.security\.[\w.$]+|SunX509|X509|SunJSSE")
+"""The values of those keys that check nothing more than Ottla does."""
 AUTHORIZER: Final = "authorizer.class.name"
 STANDARD_AUTHORIZER: Final = "org.apache.kafka.metadata.authorizer.StandardAuthorizer"
 """Kafka's built-in authorizer. Its rules are in `ottla.broker.security.core.authorizer`."""
 _WITHOUT_AUTHORIZER: Final[Mapping[str, str]] = {"super.users": "", "allow.everyone.if.no.acl.found": "true"}
 """The authorizer's keys, each with the only value that is accepted without an authorizer."""
+_RESTRICTIONS: Final = (
+    AUTHORIZER,
+    "ssl.client.auth",
+    "ssl.enabled.protocols",
+    "ssl.cipher.suites",
+    "connections.max.reauth.ms",
+    "sasl.oauthbearer.expected.issuer",
+    "ottla.sasl.oauthbearer.required.scopes",
+    "ottla.http.password.file",
+    "ottla.http.oauthbearer.expected.issuer",
+)
+"""Keys without which a broker starts, and admits more."""
 _LISTENER_PREFIX: Final = re.compile(r"listener\.name\.[^.]+\.")
 
 
@@ -53,11 +74,32 @@ def check_protection(settings: Mapping[str, str]) -> None:
                 f"{given}={text.strip()} requires an authorizer, but {AUTHORIZER} is not set: "
                 "the broker would allow every request. Set it, or remove this setting."
             )
-        if name not in _MISSING:
+        key = BROKER_KEYS.get(given) or listener_key(given)
+        if key is None or key.name not in _MISSING or not text.strip() or _BUILT_IN.fullmatch(text.strip()):
             continue
-        key = BROKER_KEYS.get(name)
-        if key is not None and not key.is_default(text):
+        if not key.is_default(text):
             raise InvalidConfig(
-                f"{given}={text.strip()} needs {_MISSING[name]}, which Ottla does not support yet. "
+                f"{given}={text.strip()} needs {_MISSING[key.name]}, which Ottla does not support yet. "
                 "Remove the setting to run without that feature."
             )
+
+
+def check_misplaced(config: BrokerConfig) -> None:
+    """Raise `InvalidConfig` if a misspelt static key would leave the broker more open than its operator intends."""
+    lists = ("listeners", "listener.security.protocol.map", "controller.listener.names", "ottla.http.listeners")
+    listeners = {
+        part.partition(":")[0].strip().lower() for key in lists for part in (config.text(key) or "").split(",")
+    }
+    unknown = config.unknown()
+    for given, text in config.static.items():
+        name = _LISTENER_PREFIX.sub("", given)
+        if text.strip().lower() in ("", "none"):
+            continue
+        if name in _RESTRICTIONS and name != given and given.split(".")[2] not in listeners:
+            raise InvalidConfig(f"{given} would not be enforced: it must name one of the listeners, in lowercase.")
+        if given in unknown:
+            from difflib import get_close_matches
+
+            for meant in get_close_matches(name, _RESTRICTIONS, n=1, cutoff=0.85):
+                step = f"did you mean {meant}?" if meant != name else "remove its prefix."
+                raise InvalidConfig(f"{given} is unknown and would not be enforced: {step}")

@@ -10,10 +10,11 @@ from typing import Final
 import trio
 from starlette.types import ASGIApp
 
+from ottla._config.unenforced import client_tls_errors
 from ottla._http.credentials import Credentials
 from ottla._http.listener import listen, parse_listener
 from ottla._http.origin import AllowedHosts
-from ottla._http.security import PASSWORD_FILE, PortSecurity, peer_settings
+from ottla._http.security import PASSWORD_FILE, PortSecurity, check_port_settings, peer_settings
 from ottla._http.server import serve
 from ottla._logins import ClusterLogins
 from ottla.connect.runtime.rest import BODY_BYTES_MAX
@@ -23,6 +24,17 @@ from ottla.connect.worker_config import Worker
 DEFAULT_LISTENER: Final = "http://127.0.0.1:8083"
 _REMEDY: Final = f"set {PASSWORD_FILE} or another login in the worker's settings, or pass --insecure"
 _HTTPS_REMEDY: Final = "set listeners=https://HOST:PORT and listeners.https.ssl.keystore.location=FILE"
+
+
+def _check_settings(settings: Worker, *, has_https: bool) -> None:
+    """Raise `InvalidConfig` for a security setting that neither the ports nor the Kafka clients would enforce."""
+    texts, clients = settings.texts, ("producer.", "consumer.", "admin.")
+    is_for_kafka = texts.get("security.protocol", "").strip().upper().endswith("SSL")
+    of_kafka = {name: text for name, text in texts.items() if name.startswith(clients + ("ssl.",) * is_for_kafka)}
+    if errors := client_tls_errors(of_kafka):
+        raise InvalidConfig(errors)
+    others = {name: text for name, text in texts.items() if name not in of_kafka or name == "admin.listeners"}
+    check_port_settings(others, has_https=has_https)
 
 
 class RestPorts:
@@ -40,6 +52,7 @@ class RestPorts:
         listeners = [parse_listener(text) for text in config.listeners if "listeners" in texts]
         listeners = listeners or [parse_listener(DEFAULT_LISTENER)]
         has_https = any(is_https for is_https, _, _ in listeners)
+        _check_settings(settings, has_https=has_https)
         plain = {name: text for name, text in texts.items() if not name.startswith(("ssl.", "listeners.https."))}
         if not has_https:
             plain = dict(texts)  # `PortSecurity` then rejects an `ssl.client.auth` that would have no effect
