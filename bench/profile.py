@@ -124,9 +124,9 @@ def main() -> int:
                 recorder = PROFILED[scenario.name](server.process.pid, Path(directory))
                 with recorder:
                     scenario.run(server, Tools(args.jars))
-            picture = args.out / f"{scenario.name.replace(',', '').replace(' ', '-')}.svg"
-            recorder.draw(f"Ottla: {scenario.name}", picture)
-            print(f"  {picture}: {picture.stat().st_size >> 10} KiB", file=sys.stderr, flush=True)
+            flame_graph = args.out / f"{scenario.name.replace(',', '').replace(' ', '-')}.svg"
+            recorder.draw(f"Ottla: {scenario.name}", flame_graph)
+            print(f"  {flame_graph}: {flame_graph.stat().st_size >> 10} KiB", file=sys.stderr, flush=True)
     return 0
 
 

@@ -57,7 +57,7 @@ def _heartbeat_during_gzip(server: Server, tools: Tools) -> dict[str, float]:
     return {"heartbeat p99 ms": percentile(latencies, 0.99)}
 
 
-def _produce_during(server: Server, topic_count: int, question: Callable[[list[str]], bytes]) -> dict[str, float]:
+def _produce_during(server: Server, topic_count: int, build_request: Callable[[list[str]], bytes]) -> dict[str, float]:
     """A small producer runs while another client repeats one request about many topics."""
     probed, names = server.fresh("small"), [server.fresh(f"asked-{number}") for number in range(topic_count)]
     create_topic(server.port, probed, partitions=1)
@@ -66,7 +66,7 @@ def _produce_during(server: Server, topic_count: int, question: Callable[[list[s
     response_times_ms: list[float] = []
 
     async def keep_requesting() -> None:
-        await repeat(await Client.connect(server.port), question(names), response_times_ms, 0.0, 10.0, 0.0)
+        await repeat(await Client.connect(server.port), build_request(names), response_times_ms, 0.0, 10.0, 0.0)
 
     latencies = _probe_during(server, produce_frame(probed, 0, b"v" * 100), lambda: trio.run(keep_requesting))
     round_trip(server.port, ApiKey.DELETE_TOPICS, 5, DeleteTopicsRequest(topic_names=tuple(names), timeout_ms=60_000))
@@ -78,11 +78,11 @@ def _produce_during(server: Server, topic_count: int, question: Callable[[list[s
 
 
 def _produce_during_configs(server: Server, _: Tools) -> dict[str, float]:
-    def question(names: list[str]) -> bytes:
+    def build_request(names: list[str]) -> bytes:
         resources = tuple(DescribeConfigsResource(resource_type=ResourceType.TOPIC, resource_name=n) for n in names)
         return framed(ApiKey.DESCRIBE_CONFIGS, 4, DescribeConfigsRequest(resources=resources))
 
-    return _produce_during(server, 500, question)
+    return _produce_during(server, 500, build_request)
 
 
 def _produce_during_metadata(server: Server, _: Tools) -> dict[str, float]:

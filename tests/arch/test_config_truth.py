@@ -31,9 +31,9 @@ def is_read(name: str) -> bool:
 def test_keys_documented_as_effective_are_read() -> None:
     names = [name for name, key in BROKER_KEYS.items() if key.honoured and name not in STAND_INS]
     idle = [name for name in names if not is_read(name)]
-    assert not idle, f"nobody reads these: say so in the tables (`unused` instead of `key`): {idle}"
+    assert not idle, f"no code reads these: say so in the tables (`unused` instead of `key`): {idle}"
 
 
 def test_keys_documented_as_ineffective_are_not_read() -> None:
     read = [name for name, key in BROKER_KEYS.items() if not key.honoured and is_read(name)]
-    assert not read, f"somebody reads these: say so in the tables (`key` instead of `unused`): {read}"
+    assert not read, f"the code reads these: say so in the tables (`key` instead of `unused`): {read}"

@@ -72,7 +72,7 @@ def test_writes_of_batched_requests_are_appended_and_post_processed_once() -> No
             assert notes == ["follow up"]
             assert [await response.wait() for response in responses if isinstance(response, PendingReply)] == [None] * 3
             runtime.write_nowait(0, commit)
-            assert log.batch_sizes == [3, 1], "what comes alone waits for nobody"
+            assert log.batch_sizes == [3, 1], "a single write does not wait"
             nursery.cancel_scope.cancel()
 
     trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0))

@@ -121,4 +121,4 @@ def test_shutdown_that_leaves_something_open(monkeypatch: pytest.MonkeyPatch) ->
     try:
         assert serve(monkeypatch, close=close) == 1
     finally:
-        held[0].let_go.set()
+        held[0].released.set()

@@ -29,7 +29,7 @@ def test_a_cancelled_caller_still_gets_the_result() -> None:
                 async def cancel() -> None:
                     await work.began.wait()
                     scope.cancel()
-                    work.let_go.set()
+                    work.released.set()
 
                 got = await in_thread(work, grace_s=WAIT_S_MAX)
         assert got == "done"
@@ -53,7 +53,7 @@ def test_a_stuck_thread_is_abandoned() -> None:
                 is_left = False
         assert is_left
         assert not work.is_done
-        work.let_go.set()
+        work.released.set()
 
     trio.run(main)
 
@@ -61,11 +61,11 @@ def test_a_stuck_thread_is_abandoned() -> None:
 def test_an_unfinished_close_is_tracked_until_it_completes() -> None:
     async def main() -> None:
         close, quick = Held(), Held()
-        quick.let_go.set()
+        quick.released.set()
         await close_in_thread("one", quick, grace_s=WAIT_S_MAX)
         await close_in_thread("other", close, grace_s=0.01)
         assert not_closed() == ["other"]
-        close.let_go.set()
+        close.released.set()
 
     trio.run(main)
     wait_until(lambda: not not_closed(), timeout_s=WAIT_S_MAX, pause_s=0.001)

@@ -137,8 +137,8 @@ async def test_a_token_that_is_over(kafka: SecureKafka) -> None:
 
 
 async def test_a_broker_that_is_not_trusted(kafka: SecureKafka) -> None:
-    stranger = trustme.CA().cert_pem.bytes().decode()
-    error = await failure(kafka.servers["SSL"], security_protocol="SSL", ssl_ca_pem=stranger)
+    unknown_member = trustme.CA().cert_pem.bytes().decode()
+    error = await failure(kafka.servers["SSL"], security_protocol="SSL", ssl_ca_pem=unknown_member)
     assert "has a certificate that is not trusted" in str(error)
 
 

@@ -74,7 +74,7 @@ def test_indexes(tools: JavaTools, data_dir: Path) -> None:
             assert not warnings(printed := dump(tools, [file]), [file]), printed
 
 
-def test_damage_is_complained_of(tools: JavaTools, data_dir: Path, tmp_path: Path) -> None:
+def test_corruption_is_reported(tools: JavaTools, data_dir: Path, tmp_path: Path) -> None:
     """Detects deliberate corruption, which validates the other checks."""
     segment, *_ = logs(data_dir, "codecs-0")
     for suffix, position, bit in (("log", 200, 0x01), ("index", 15, 0x01), ("timeindex", 6, 0x80)):

@@ -22,7 +22,7 @@ CHECKS = [
     "groups",
     "records are deleted",
     "cluster",
-    "refused producers",
+    "rejected producers",
 ]
 
 

@@ -18,7 +18,7 @@ from tests.compat.batteries import TOOLS
 from tests.compat.sequences import compare, consumer_groups, transactions
 from tests.golden.lab import Lab
 
-CLIENT = ("Apache Kafka beside it", "4.3.1")
+CLIENT = ("Apache Kafka, for comparison", "4.3.1")
 STEPS = 80
 SEQUENCES = 2
 """Sequences of each kind per run; `make soak` runs more."""

@@ -334,7 +334,7 @@ def link_to_pod(tmp_path: Path) -> Path:
 
 
 @pytest.mark.parametrize("is_running", [False, True])
-def test_two_rotations_beside_a_links_target(tmp_path: Path, is_running: bool) -> None:
+def test_two_rotations_next_to_a_links_target(tmp_path: Path, is_running: bool) -> None:
     (log := link_to_pod(tmp_path)).write_text("1\n")
     with follow(tmp_path / "containers/*.log", on_data_loss="fail") as source:
         assert rest(source) == ["1"]
@@ -351,7 +351,7 @@ def test_two_rotations_beside_a_links_target(tmp_path: Path, is_running: bool) -
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can give a link to another user")
-def test_a_file_beside_a_target_must_belong_to_the_links_owner(tmp_path: Path) -> None:
+def test_a_file_next_to_a_target_must_belong_to_the_links_owner(tmp_path: Path) -> None:
     log = link_to_pod(tmp_path)
     os.lchown(tmp_path / "containers/web.log", 1234, -1)
     with follow(tmp_path / "containers/*.log") as source:

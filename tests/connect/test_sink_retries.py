@@ -152,7 +152,7 @@ def test_opentelemetry_blames_a_record_only_if_an_empty_request_succeeds(rejects
     ("dropped", "batch_size", "on_data_loss", "rejected"),
     [("0", 2, "fail", 0), ("1", 2, "fail", None), ("1", 2, "warn", 0), ("1", 1, "fail", 2)],
 )
-def test_opentelemetry_commits_no_dropped_record_unless_told_to(
+def test_opentelemetry_commits_no_dropped_record_unless_configured_to(
     dropped: str, batch_size: int, on_data_loss: str, rejected: int | None, caplog: pytest.LogCaptureFixture
 ) -> None:
     async def main() -> None:

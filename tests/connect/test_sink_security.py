@@ -1,4 +1,4 @@
-"""Sinks, mirrors and converters apply a security setting or reject it, so that nobody relies on one that is ignored."""
+"""Sinks, mirrors and converters apply a security setting or reject it, so that none is silently ignored."""
 
 import pytest
 

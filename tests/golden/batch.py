@@ -145,7 +145,7 @@ def summary_of_batches(data: bytes) -> list[dict[str, Any]]:
         batch |= {"first_ms": base_ms - T0_MS if abs(base_ms - T0_MS) < 10**9 else "<now>"}
         batch |= {"last_ms": max_ms - T0_MS if abs(max_ms - T0_MS) < 10**9 else "<now>"}
         if magic != 2 or crc32c.crc32c(data[position + 21 : end]) != crc:
-            batch["damaged"] = True
+            batch["corrupted"] = True
         if attributes:
             batch["attributes"] = attributes
         if producer_id != -1:

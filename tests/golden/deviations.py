@@ -34,7 +34,7 @@ DEVIATIONS: Final = (
     ),
     Deviation("share_fetch/deliveries", "/offsets .*/start_offset", "Kafka persists the start offset one write later"),
     Deviation(
-        "share_states/life_of_a_state",
+        "share_states/lifecycle_of_a_state",
         "/summary after/.*/delivery_complete_count",
         "a write's count of completed deliveries applies even if it has no start offset",
     ),

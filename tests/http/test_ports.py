@@ -224,8 +224,8 @@ def test_mutual_tls_and_renewed_certificates(tmp_path: Path) -> None:
 
     with served(stores | {"ssl.client.auth": "required"}) as url:
         assert url.startswith("https://")
-        stranger = trust | {"ssl.keystore.location": theirs.issue("alice")}
-        for wrong in (trust, stranger, alice | {"ssl.truststore.location": theirs.trust_store}):
+        unknown_member = trust | {"ssl.keystore.location": theirs.issue("alice")}
+        for wrong in (trust, unknown_member, alice | {"ssl.truststore.location": theirs.trust_store}):
             with pytest.raises(ConnectionError):
                 get(url, wrong)
         assert get(url, alice).status_code == 200

@@ -137,11 +137,11 @@ class FakePartition:
         self.error: ErrorCode | None = None
         self.before_watch: Callable[[], None] = lambda: None
         self.before_read: Callable[[], None] = lambda: None
-        self.watchers = self.appends = self.reads = self.looks = 0
-        """Counts of calls; `looks` counts those of `offsets`."""
+        self.watchers = self.appends = self.reads = self.offset_queries = 0
+        """Counts of calls; `offset_queries` counts those of `offsets`."""
 
     def offsets(self) -> Any:
-        self.looks += 1
+        self.offset_queries += 1
         return SimpleNamespace(
             leader_epoch=3,
             log_start_offset=self.log_start_offset,
@@ -210,13 +210,13 @@ class Held:
 
     def __init__(self) -> None:
         self.began = trio.Event()
-        self.let_go = threading.Event()
+        self.released = threading.Event()
         self.is_done = False
         self._token = trio.lowlevel.current_trio_token()
 
     def __call__(self) -> str:
         with contextlib.suppress(trio.RunFinishedError):
             self._token.run_sync_soon(self.began.set)
-        assert self.let_go.wait(WAIT_S_MAX)
+        assert self.released.wait(WAIT_S_MAX)
         self.is_done = True
         return "done"

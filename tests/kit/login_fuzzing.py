@@ -77,7 +77,7 @@ def mutated(chance: random.Random) -> list[bytes]:
     return [framed(bytes(frame)) for frame in frames]
 
 
-class _Stranger:
+class _UnauthenticatedConnection:
     peer = ("127.0.0.1", 1)
     sends_tokens = False
 
@@ -115,7 +115,7 @@ def knock(data: bytes) -> None:
     """Send bytes to an authenticator. It must neither raise nor authenticate the client."""
     authenticator, client = (
         _GateWithoutDelay(_AUTHENTICATION, ListenerSecurity(name="FUZZ", protocol="SASL_SSL")),
-        _Stranger(),
+        _UnauthenticatedConnection(),
     )
     frames = FrameBuffer().feed(data)
     while True:

@@ -78,7 +78,7 @@ class TransactionBench:
         self._last_token += 1
         return self._last_token
 
-    def let_go(self, high_watermark: int | None = None) -> None:
+    def advance_high_watermark(self, high_watermark: int | None = None) -> None:
         """Commit up to an offset, or all."""
         self.high_watermark = len(self.log) if high_watermark is None else high_watermark
         self._take(self.shard.on_high_watermark(self.high_watermark, self.now))

@@ -293,7 +293,7 @@ def clients(broker: BrokerProcess) -> list[Client]:
         *(Appender(broker, f"plain-{codec}", codec=codec, **rolling) for codec in CODECS),
         *(Appender(broker, f"idempotent-{codec}", codec=codec, idempotent=True, **rolling) for codec in CODECS),
         Appender(broker, "flushed", idempotent=True, flush_messages="1"),
-        Expiring(broker, "forgetting", segment_ms="100", retention_bytes="20000", file_delete_delay_ms="0"),
+        Expiring(broker, "expiring", segment_ms="100", retention_bytes="20000", file_delete_delay_ms="0"),
         Compacted(
             broker,
             "compacted",

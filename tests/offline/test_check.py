@@ -48,11 +48,11 @@ def test_an_intact_partition_has_no_findings(partition: Path) -> None:
 def test_a_missing_segment_is_corruption_unless_the_cleaner_removed_the_offsets(partition: Path) -> None:
     after = partition / "00000000000000000008.log"
     after.write_bytes(batch(8))
-    (found,) = (f for f in findings(partition.parent) if f.severity is Severity.DAMAGE)
+    (found,) = (f for f in findings(partition.parent) if f.severity is Severity.CORRUPTION)
     assert found.path == after
     assert found.message == "starts at 8, but the segment before it ends at 5: a segment is missing"
     (partition.parent / "cleaner-offset-checkpoint").write_text("0\n1\nclicks 0 8\n")
-    assert not [f for f in findings(partition.parent) if f.severity is Severity.DAMAGE]
+    assert not [f for f in findings(partition.parent) if f.severity is Severity.CORRUPTION]
 
 
 def test_a_torn_tail_is_normal_after_a_crash(partition: Path) -> None:
@@ -68,7 +68,7 @@ def test_after_a_clean_stop_a_bad_tail_is_corruption(partition: Path) -> None:
     log = partition / LOG
     log.write_bytes(log.read_bytes()[:-5])
     (partition.parent / ".kafka_cleanshutdown").touch()
-    assert any(f.severity is Severity.DAMAGE and f.path == log for f in findings(partition))
+    assert any(f.severity is Severity.CORRUPTION and f.path == log for f in findings(partition))
 
 
 def test_a_flipped_bit_in_the_middle_is_reported_with_its_position(partition: Path) -> None:
@@ -77,7 +77,7 @@ def test_a_flipped_bit_in_the_middle_is_reported_with_its_position(partition: Pa
     second = len(batch(0))
     data[second + 70] ^= 1
     log.write_bytes(data)
-    corruption = [f for f in findings(partition) if f.severity is Severity.DAMAGE]
+    corruption = [f for f in findings(partition) if f.severity is Severity.CORRUPTION]
     (found,) = corruption
     assert found.position == second
     assert f"next intact batch is at byte {second + len(batch(2))}" in found.message
@@ -99,13 +99,13 @@ def test_an_out_of_order_offset_is_reported_with_its_position(partition: Path) -
         data = bytearray(b"".join(batches))
         data[position : position + 8] = odd.to_bytes(8, "big")
         log.write_bytes(data)
-        corruption = [f for f in findings(partition) if f.severity is Severity.DAMAGE]
+        corruption = [f for f in findings(partition) if f.severity is Severity.CORRUPTION]
         assert [(f.position, f.message) for f in corruption] == [(position, text)]
 
 
 def test_a_missing_segment_start_and_an_overlap_are_corruption(partition: Path) -> None:
     (partition / "00000000000000000004.log").write_bytes(batch(4))
-    corruption = [f for f in findings(partition) if f.severity is Severity.DAMAGE]
+    corruption = [f for f in findings(partition) if f.severity is Severity.CORRUPTION]
     assert any("reaches to 5" in f.message for f in corruption)
 
 
@@ -113,7 +113,7 @@ def test_a_truncated_tail_of_an_inactive_segment_is_corruption(partition: Path) 
     log = partition / LOG
     log.write_bytes(log.read_bytes()[:-3])
     (partition / "00000000000000000006.log").write_bytes(batch(6))
-    assert any(f.severity is Severity.DAMAGE and f.path == log for f in findings(partition))
+    assert any(f.severity is Severity.CORRUPTION and f.path == log for f in findings(partition))
 
 
 @pytest.mark.parametrize(
@@ -206,7 +206,7 @@ def test_a_transaction_index_is_compared_with_the_markers(aborted: Path) -> None
     assert findings(aborted) == []
     index.write_bytes(row(7, 0, 1) + row(9, 2, 4))
     wrong, lacking = findings(aborted)
-    assert (wrong.severity, wrong.position) == (Severity.DAMAGE, 34)
+    assert (wrong.severity, wrong.position) == (Severity.CORRUPTION, 34)
     assert wrong.message == "row 1: there is no abort marker of producer 9 at 4"
     assert lacking.severity is Severity.NOTE
 
@@ -219,7 +219,7 @@ def test_an_aborted_transaction_without_its_row_is_corruption_unless_the_next_st
         (aborted.parent / ".kafka_cleanshutdown").touch()
     (aborted / LOG).with_suffix(".txnindex").write_bytes(row(7, 0, 1))
     (found,) = findings(aborted)
-    assert found.severity is (Severity.DAMAGE if is_clean else Severity.NOTE)
+    assert found.severity is (Severity.CORRUPTION if is_clean else Severity.NOTE)
     assert found.message.startswith("the transaction that producer 7 aborted at 5 has no row")
 
 
@@ -258,5 +258,5 @@ def test_a_future_format_is_not_a_torn_tail(partition: Path) -> None:
     size = log.stat().st_size
     log.write_bytes(log.read_bytes() + struct.pack(">qiib", 6, 60, 0, 3) + b"\x07" * 55)
     (found,) = findings(partition)
-    assert (found.severity, found.position) == (Severity.DAMAGE, size)
+    assert (found.severity, found.position) == (Severity.CORRUPTION, size)
     assert found.message.startswith("format v3, which this version of Ottla does not know")

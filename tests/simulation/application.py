@@ -107,38 +107,40 @@ class Application:
     def live(self) -> Steps:
         """Run one process: start, join the group, and work until killed or failed."""
         member_id = uuid.UUID(int=self._rng.getrandbits(128)).hex
-        life = (_ClassicLife if self._client.is_classic else _Life)(self.name, self._client, member_id)
-        yield from life.start_producer()
+        incarnation = (_ClassicIncarnation if self._client.is_classic else _Incarnation)(
+            self.name, self._client, member_id
+        )
+        yield from incarnation.start_producer()
         while True:
-            yield from life.heartbeat()
-            yield from life.take_assigned()
+            yield from incarnation.heartbeat()
+            yield from incarnation.take_assigned()
             wanted = {}
-            for at in sorted(life.owned):
-                end = min(life.owned[at] + self._rng.randint(1, 3), self._inputs)
-                if end > life.owned[at]:
+            for at in sorted(incarnation.owned):
+                end = min(incarnation.owned[at] + self._rng.randint(1, 3), self._inputs)
+                if end > incarnation.owned[at]:
                     wanted[at] = end
             if not wanted:
                 continue
             try:
                 for at, end in wanted.items():
-                    yield from life.produce(at, range(life.owned[at], end))
+                    yield from incarnation.produce(at, range(incarnation.owned[at], end))
                     if self._rng.random() < 0.2:
-                        yield from life.heartbeat()
-                    if not life.owned:
+                        yield from incarnation.heartbeat()
+                    if not incarnation.owned:
                         raise Fenced
-                yield from life.commit_offsets(wanted)
+                yield from incarnation.commit_offsets(wanted)
                 is_committed = self._rng.random() < 0.8
             except Fenced:
                 is_committed = False
             if is_committed:
                 for at, end in wanted.items():
                     self._on_commit(at, end)
-            yield from life.end(commit=is_committed)
+            yield from incarnation.end(commit=is_committed)
             if is_committed:
-                life.owned |= {at: end for at, end in wanted.items() if at in life.owned}
+                incarnation.owned |= {at: end for at, end in wanted.items() if at in incarnation.owned}
 
 
-class _Life:
+class _Incarnation:
     def __init__(self, name: str, client: Client, member_id: str) -> None:
         self.name = name
         self.client = client
@@ -284,7 +286,7 @@ class _Life:
         assert error is ErrorCode.NONE, error
 
 
-class _ClassicLife(_Life):
+class _ClassicIncarnation(_Incarnation):
     """A member by the classic protocol: `member_epoch` is its generation, 0 while it has to join."""
 
     def __init__(self, name: str, client: Client, member_id: str) -> None:

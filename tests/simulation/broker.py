@@ -94,7 +94,7 @@ class SimBroker:
         self._directory = directory
         self._topics = image({INPUT: partitions, OUTPUT: partitions})
         self.now_ms = 1_000
-        self.lives = 0
+        self.incarnation = 0
         self._producer_ids = 0
         self._member_ids = itertools.count()
         (directory / "0").mkdir(parents=True)
@@ -105,7 +105,7 @@ class SimBroker:
 
     @property
     def _path(self) -> Path:
-        return self._directory / str(self.lives)
+        return self._directory / str(self.incarnation)
 
     def _start(self) -> None:
         open_data_dirs([str(self._path)], node_id=1)
@@ -134,19 +134,21 @@ class SimBroker:
             index,
             topic_id=topic_id.bytes if topic_id else topic.encode()[:16],
             config={},
-            leader_epoch=self.lives,
+            leader_epoch=self.incarnation,
             wall_ms=self._clock().wall_ms,
         )
         partition.watch()  # so that `poll` is woken by its writes
         return partition
 
     def _load(self, machine: Any, at: tuple[str, int]) -> SimShard[Any]:
-        return SimShard(machine, self._partitions[at], leader_epoch=self.lives, clock=self._clock, settle=self._settle)
+        return SimShard(
+            machine, self._partitions[at], leader_epoch=self.incarnation, clock=self._clock, settle=self._settle
+        )
 
     def kill(self) -> None:
         """Kill the process, and start a new one on its files."""
         before, plane = self._path, self.plane
-        self.lives += 1
+        self.incarnation += 1
         shutil.copytree(before, self._path)
         self._close(plane)
         shutil.rmtree(before)
@@ -333,7 +335,7 @@ class SimBroker:
         connection.client.sendall(len(frame).to_bytes(4) + frame)
         response = PendingResponse()
         connection.waiting = response, version
-        assert select.select([self.plane.step_fileno()], [], [], WAIT_SECONDS_MAX)[0], "nobody reads"
+        assert select.select([self.plane.step_fileno()], [], [], WAIT_SECONDS_MAX)[0], "the data is not read"
         self._settle()
         return response
 
@@ -401,7 +403,7 @@ class SimBroker:
             completion.producer_id,
             completion.producer_epoch,
             completion.commit,
-            self.lives,
+            self.incarnation,
             completion.transaction_version,
         )
         partition, left = self._partitions[at], self.completions[completion]

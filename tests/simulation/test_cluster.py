@@ -39,12 +39,12 @@ def test_a_seed_gives_the_same_run_alone_and_among_others() -> None:
         "early_watermark",
         "skipped_sync",
         "isr_without_the_controller",
-        "forgotten_epoch_check",
+        "no_epoch_check",
     ],
 )
 @pytest.mark.soak
 def test_a_known_bug_is_caught_and_its_seed_named(bug: str) -> None:
-    condition = ["--condition", "crashed_eligible_replica"] * (bug == "forgotten_epoch_check")  # too rare by chance
+    condition = ["--condition", "crashed_eligible_replica"] * (bug == "no_epoch_check")  # too rare by chance
     seed, found = -1, "no progress"
     while "no progress" in found:  # the bug is to cost records, not only time
         found = simulate(seed + 1, "--count", str(199 - seed), "--bug", bug, *condition, "--until-failure").stdout
@@ -93,7 +93,13 @@ def test_a_cluster_on_a_faulty_object_store_loses_nothing(storage: str) -> None:
 @pytest.mark.seeds
 @pytest.mark.parametrize(
     "bug",
-    ["no_question", "question_beside_put", "list_before_fence", "manifest_without_if_match", "seal_at_next_number"],
+    [
+        "no_fence_check",
+        "fence_check_during_put",
+        "list_before_fence",
+        "manifest_without_if_match",
+        "seal_at_next_number",
+    ],
 )
 @pytest.mark.soak
 def test_a_shortcut_in_the_fencing_of_diskless_leaders_loses_records(bug: str) -> None:

@@ -30,7 +30,7 @@ EVENTS_TO_REST_MAX = 500_000
 """Seed 262145 needs 97 000 events: transactions with a 2 s timeout seldom end before the next clock jump."""
 
 
-class Life:
+class Instance:
     """One process of an application, and its current request."""
 
     def __init__(self, application: Application) -> None:
@@ -45,8 +45,8 @@ class Life:
         if self._response is None:
             if rng.random() < losses:
                 return self._disconnect(broker)
-            self._response, self._requested_in = self._send(broker, self), broker.lives
-        elif broker.lives > self._requested_in or (self._response.is_there and rng.random() < losses):
+            self._response, self._requested_in = self._send(broker, self), broker.incarnation
+        elif broker.incarnation > self._requested_in or (self._response.is_there and rng.random() < losses):
             return self._disconnect(broker)
         elif self._response.is_there:
             response, self._response = self._response, None
@@ -80,13 +80,13 @@ class World:
             )
             for _ in range(APPLICATIONS)
         ]
-        self.lives = [
-            Life(Application(f"copier-{at}", client, INPUTS, self.rng, self.on_commit))
+        self.instances = [
+            Instance(Application(f"copier-{at}", client, INPUTS, self.rng, self.on_commit))
             for at, client in enumerate(clients)
         ]
         self.markers_share = self.rng.choice((0.15, 0.01))
         """The fraction of events that write a marker."""
-        self.zombies: list[Life] = []
+        self.zombies: list[Instance] = []
 
     def on_commit(self, at: int, end: int) -> None:
         self.requested[at] = max(self.requested[at], end)
@@ -106,7 +106,7 @@ class World:
                 broker.disconnect(self.zombies.pop(at))
         else:
             at = rng.randrange(APPLICATIONS)
-            if not self.lives[at].step(broker, rng, losses):
+            if not self.instances[at].step(broker, rng, losses):
                 self.start_again(at)
 
     def go_wrong(self) -> None:
@@ -119,8 +119,8 @@ class World:
                 self.start_again(rng.randrange(APPLICATIONS))
             case 2:  # a zombie: the application is restarted while its old process still runs
                 at = rng.randrange(APPLICATIONS)
-                self.zombies.append(self.lives[at])
-                self.lives[at] = Life(self.lives[at].application)
+                self.zombies.append(self.instances[at])
+                self.instances[at] = Instance(self.instances[at].application)
             case 3:
                 self.broker.advance(rng.choice((5_000, 50_000, 70_000)))
             case 4:
@@ -128,13 +128,13 @@ class World:
             case 5:
                 for _ in range(30):  # application 0 stalls while the others run
                     at = rng.randrange(1, APPLICATIONS)
-                    if not self.lives[at].step(self.broker, rng, 0):
+                    if not self.instances[at].step(self.broker, rng, 0):
                         self.start_again(at)
 
     def start_again(self, at: int) -> None:
-        before = self.lives[at]
+        before = self.instances[at]
         self.broker.disconnect(before)
-        self.lives[at] = Life(before.application)
+        self.instances[at] = Instance(before.application)
 
     # Invariants
 
@@ -198,7 +198,7 @@ def simulate(tmp_path: Path, seed: int) -> None:
                 world.check()
                 if world.is_done():
                     break
-        assert world.is_done(), "somebody waits for ever"
+        assert world.is_done(), "a client waits forever"
     finally:
         world.broker.close()
 

@@ -216,7 +216,7 @@ def simulate(seed: int) -> None:
         world.happen()
         if world.end_offset >= RECORDS and world.leader.start_offset == world.end_offset:
             break
-    assert world.leader.start_offset == world.end_offset, "somebody waits for ever"
+    assert world.leader.start_offset == world.end_offset, "a client waits forever"
     limit = SETTINGS.delivery_count_limit
     lost = [at for at in range(world.end_offset) if at not in world.requested and world.delivered[at] < limit]
     assert not lost

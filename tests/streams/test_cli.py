@@ -34,8 +34,8 @@ def test_describes_as_text_and_as_a_diagram(tmp_path: Path) -> None:
     source = f"{EXAMPLES}/word_count.py:topology"
     assert "Sink: KSTREAM-SINK" in run("describe", source)
     run("describe", source, "--svg", tmp_path / "words.svg")
-    picture = ElementTree.fromstring((tmp_path / "words.svg").read_text())
-    titles = {title.text for title in picture.iter("{http://www.w3.org/2000/svg}title")}
+    flame_graph = ElementTree.fromstring((tmp_path / "words.svg").read_text())
+    titles = {title.text for title in flame_graph.iter("{http://www.w3.org/2000/svg}title")}
     assert {"topic lines", "topic words", "store counts"} <= titles
 
 

@@ -99,7 +99,7 @@ class Keep(Processor[str, str, str, str]):
         self.context.get_state_store("names").put(record.key, record.value)
 
 
-class Look(Processor[str, str, str, str]):
+class Lookup(Processor[str, str, str, str]):
     """Looks values up in the store that `Keep` maintains."""
 
     def process(self, record: Record[str, str]) -> None:
@@ -111,7 +111,10 @@ class Look(Processor[str, str, str, str]):
 def test_a_store_that_a_topic_fills(kind: str) -> None:
     store = stores.key_value_store("names", serdes.STRING, serdes.STRING)
     topology = (
-        Topology().add_source("in", "A", **TEXT).add_processor("look", Look, "in").add_sink("out", "B", "look", **TEXT)
+        Topology()
+        .add_source("in", "A", **TEXT)
+        .add_processor("look", Lookup, "in")
+        .add_sink("out", "B", "look", **TEXT)
     )
     if kind == "global":
         topology.add_global_store(store, "names-in", "N", "keep", Keep, **TEXT)
@@ -127,7 +130,7 @@ def test_a_store_that_a_topic_fills(kind: str) -> None:
 
 
 def test_a_store_must_be_connected() -> None:
-    topology = Topology().add_source("in", "A", **TEXT).add_processor("look", Look, "in")
+    topology = Topology().add_source("in", "A", **TEXT).add_processor("look", Lookup, "in")
     with TopologyTestDriver(topology) as driver, pytest.raises(StreamsError) as caught:
         driver.create_input_topic("A", serdes.STRING, serdes.STRING).pipe_input("k", "v")
     assert "look has no store names" in str(caught.value.__cause__)

@@ -140,7 +140,7 @@ def test_an_evicted_member_does_not_repeat_the_work_of_another(lab: Lab) -> None
     assert len(found) == 2
 
 
-@pytest.mark.parametrize("snapshot", ["fresh", "old", "of a deleted changelog", "damaged", "damaged inside"])
+@pytest.mark.parametrize("snapshot", ["fresh", "old", "of a deleted changelog", "corrupted", "corrupted inside"])
 def test_only_a_usable_snapshot_avoids_reading_the_changelog(lab: Lab, snapshot: str) -> None:
     keys, counts = lab.topic("keys", 1), lab.topic("counts")
     topology, file = counted(keys, counts, caching=False), lab.directory / "snapshots" / lab.name / "0_0.db"
@@ -158,9 +158,9 @@ def test_only_a_usable_snapshot_avoids_reading_the_changelog(lab: Lab, snapshot:
             database.execute("UPDATE facts SET value = value - 25 * 3600000 WHERE name = 'current at'")
         elif snapshot == "of a deleted changelog":
             database.execute("UPDATE facts SET value = 'another' WHERE name LIKE 'id of %'")
-    if snapshot == "damaged":
+    if snapshot == "corrupted":
         file.write_bytes(b"no database" * 100)
-    elif snapshot == "damaged inside":  # the last page has the store's rows
+    elif snapshot == "corrupted inside":  # the last page has the store's rows
         file.write_bytes(file.read_bytes()[:-4096] + bytes(4096))
     seen: list[Restoration] = []
     config = lab.config(state_snapshot_dir=place, state_dir=lab.directory / "elsewhere")

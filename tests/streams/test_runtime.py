@@ -366,7 +366,7 @@ def test_listeners_may_query_and_close(lab: Lab) -> None:
         lab.totals(counts, dict.fromkeys("abcd", 1))
     responses: list[object] = []
 
-    def listener(news: object, *_: object) -> None:
+    def listener(event: object, *_: object) -> None:
         try:
             responses.append(contents(streams))
         except StreamsError as error:

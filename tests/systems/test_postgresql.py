@@ -153,7 +153,7 @@ def test_the_slot_moves_while_only_other_tables_change(server: PostgreSql) -> No
         server.execute("CREATE TABLE other AS SELECT 1")
         ((end,),) = server.execute("SELECT pg_current_wal_flush_lsn()")
         moved = "SELECT 1 FROM pg_replication_slots WHERE confirmed_flush_lsn >= %s"
-        wait_until(lambda: not source.poll() and bool(server.execute(moved, end)), lambda: "the slot stands")
+        wait_until(lambda: not source.poll() and bool(server.execute(moved, end)), lambda: "the slot does not advance")
 
 
 def test_a_lost_slot(server: PostgreSql) -> None:

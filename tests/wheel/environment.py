@@ -1,4 +1,4 @@
-"""A virtual environment that holds the wheel and exactly the packages that a test asks for."""
+"""A virtual environment that holds the wheel and exactly the packages that a test requests."""
 
 from __future__ import annotations
 

@@ -170,7 +170,7 @@ class Authority:
 
 
 def _has_key(pem: bytes, certificate: x509.Certificate) -> bool:
-    """Return whether `pem` has the certificate's private key. The public key stored beside it proves nothing."""
+    """Return whether `pem` has the certificate's private key. The public key stored next to it proves nothing."""
     try:
         key = load_pem_private_key(pem, None)
         if not isinstance(key, ec.EllipticCurvePrivateKey):

@@ -217,7 +217,7 @@ def wait_stopped(process_id: int) -> None:
 
 
 def catches_signal(process_id: int, number: int) -> bool:
-    """Return whether a process handles or ignores a signal. True if the system does not tell, as in the fallback."""
+    """Return whether a process handles or ignores a signal. True if that is not reported, as in the fallback."""
     if not IS_PLAIN:
         with contextlib.suppress(OSError):
             lines = Path(f"/proc/{process_id}/status").read_bytes().splitlines()

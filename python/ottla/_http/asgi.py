@@ -61,7 +61,7 @@ class BodyLimit:
         self._held_bytes = 0
 
     def _hold(self, request: object, size_bytes: int) -> bool:
-        """Count a request's body so far, or return False if there is no room for it."""
+        """Count a request's body so far, or return False if it exceeds the remaining capacity."""
         total = self._held_bytes - self._held.get(request, 0) + size_bytes
         if total > BODIES_BYTES_MAX and next(iter(self._held), request) is not request:
             return False

@@ -52,4 +52,4 @@ class CommitGate:
         """
 
     def close(self) -> None:
-        """Close the gate for good. The records that were not taken must be read from the log."""
+        """Close the gate permanently. The records that were not taken must be read from the log."""

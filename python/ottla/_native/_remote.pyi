@@ -109,7 +109,7 @@ class RemoteStatus:
         """Whether the leader serves nothing until `resume`."""
     @property
     def must_restart(self) -> bool:
-        """Whether the leader has told this follower to restart at the end of the bucket's records."""
+        """Whether the leader has instructed this follower to restart at the end of the bucket's records."""
 
 @final
 class RemoteLog:

@@ -77,7 +77,7 @@ def _has_digits(text: str) -> bool:
 
 
 def reader(schemas: Callable[[], Schemas], plan: Plan) -> Callable[[bytes], Any]:
-    """Return a deserializer for data with a schema id, for JSON beside its schema, and for JSON alone."""
+    """Return a deserializer for data with a schema id, for JSON next to its schema, and for JSON alone."""
     plain = plan(None)
 
     @lru_cache(PLANS_MAX)

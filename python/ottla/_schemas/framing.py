@@ -53,7 +53,7 @@ def is_framed(data: bytes) -> bool:
 
 
 def has_schema_id(data: bytes, headers: Iterable[tuple[str, bytes | None]] = ()) -> bool:
-    """Return whether a value probably has a schema id, for a reader without a registry to ask.
+    """Return whether a value probably has a schema id, for a reader without a registry to query.
 
     This is stricter than `is_framed`, because binary data can begin with the same byte. Registries count from 1, and
     serializers write a GUID only to a header.

@@ -28,7 +28,7 @@ Run = Callable[[Operation[Any]], Any]
 class Histories:
     """The versions of subjects. Its methods block, and raise `ValueError` for too many versions or subjects.
 
-    A registry that does not tell them, for example because of its ACLs, gives none.
+    A registry that does not list them, for example because of its ACLs, gives none.
 
     Args:
         run: Runs an operation.

@@ -138,7 +138,7 @@ def _conditional(node: Mapping[str, Any]) -> list[Any]:
 
 
 def _is_unsigned(node: Mapping[str, Any]) -> bool:
-    """Return whether the bounds of an integer ask for all 64 bits."""
+    """Return whether the bounds of an integer require all 64 bits."""
     low, high = node.get("minimum", -1), node.get("maximum", node.get("exclusiveMaximum", 0))
     return bool(low >= 0 and 2**63 < high <= 2**64)
 

@@ -66,7 +66,7 @@ class Inbox:
         """Complete a message."""
 
     def reject(self, one: Received) -> None:
-        """Refuse a message for good."""
+        """Reject a message permanently."""
 
     def fail(self, one: Received) -> None:
         """End a message's attempt as failed. A private queue has no further ones."""

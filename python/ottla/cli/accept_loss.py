@@ -35,7 +35,7 @@ def accept_loss(
     """
     from ottla.client import LATEST, TopicPartition
 
-    confirm(f"Permanently give up the records of {name}-{partition} that no live broker has?", yes=yes)
+    confirm(f"Permanently discard the records of {name}-{partition} that no live broker has?", yes=yes)
     at = TopicPartition(name, partition)
 
     async def main(admin: Admin) -> tuple[int | None, int]:

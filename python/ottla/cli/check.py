@@ -38,16 +38,16 @@ def check(
         raise typer.Exit(2)
     summary = Summary()
     findings = list(check_directory(directory, summary))
-    corrupted = any(f.severity is Severity.DAMAGE for f in findings)
+    corrupted = any(f.severity is Severity.CORRUPTION for f in findings)
     if as_json:
-        print_json({**asdict(summary), "damaged": corrupted, "findings": [_row(f) for f in findings]})
+        print_json({**asdict(summary), "corrupt": corrupted, "findings": [_row(f) for f in findings]})
     else:
         for finding in findings:
             where = "" if finding.position is None else f" at byte {finding.position}"
             print(f"{finding.severity.value}: {finding.path}{where}: {finding.message}")
         print(
             f"{summary.partitions} partitions, {summary.segments} segments, {summary.batches} batches, "
-            f"{summary.records} records, {summary.size_bytes} bytes: {'DAMAGED' if corrupted else 'intact'}"
+            f"{summary.records} records, {summary.size_bytes} bytes: {'CORRUPT' if corrupted else 'intact'}"
         )
     if corrupted:
         raise typer.Exit(1)

@@ -82,7 +82,7 @@ def _segment(path: Path, *, records: bool) -> Iterator[Row]:
     decode = _record_decoder(path.parent.name)
     for item in walk(path):
         if not isinstance(item, BatchAt):
-            yield {"position": item.position, "damage": item.reason, "next_position": item.next_position}
+            yield {"position": item.position, "corruption": item.reason, "next_position": item.next_position}
             continue
         batch = item.batch
         yield {

@@ -228,7 +228,7 @@ async def _plan_reset(admin: Admin, application_id: str, topics: list[str] | Non
 
 
 async def _reset(admin: Admin, application_id: str, plan: _Reset) -> None:
-    await _require_stopped(admin, application_id)  # it may have started during the question
+    await _require_stopped(admin, application_id)  # it may have started during the prompt
     # Recommit the unchanged input offsets without their commit metadata, which refers to the deleted state.
     if new := plan.kept | plan.moved:
         await admin.groups.set_offsets(application_id, {p: OffsetAndMetadata(at) for p, at in new.items()})

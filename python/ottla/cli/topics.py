@@ -233,7 +233,7 @@ def delete_records(
                 raise KafkaError(ErrorCode.INVALID_REQUEST, f"{name} has no partition {at.partition}")
             if (held := ranges[at]) is None:
                 raise offline_error([at])
-            offsets[at] = held.stop if offset == -1 else offset  # records that arrive during the question stay
+            offsets[at] = held.stop if offset == -1 else offset  # records that arrive during the prompt stay
             lost = range(held.start, min(offsets[at], held.stop))
             lines.append(f"{at}: offsets {lost[0]} to {lost[-1]}" if lost else f"{at}: no records")
         if {name, name.removesuffix(DELAY_SUFFIX)}.intersection(await admin.queues.list_queues()):

@@ -16,7 +16,7 @@ Applications need only `ottla.client`. This module adds:
 - Typed topics: a `Binder` gives a `Topic`'s `TopicSerde` a registry. The keys of a captured table
   then have `CapturedKeys`. For type checkers, a `TopicName` is a `str` and no `Topic`.
 - Dead letters: `write_dead_letter` writes one of any size, given a producer with `DEAD_LETTER_PRODUCER`.
-  `admit_dead_letter` makes room before a `letter_bytes` above `LARGE_LETTER_BYTES` is sent in another way. A new topic
+  `admit_dead_letter` raises the limit before a `letter_bytes` above `LARGE_LETTER_BYTES` is sent otherwise. A new topic
   gets `DEAD_LETTER_TOPIC`, and `error_headers` bounds the description of the error.
 - Threads: `submit` starts work on the client thread, where `Tasks` owns background tasks. `block` runs a client's
   coroutine in a thread without an event loop. `Event` can be set from any thread. `Handler` awaits an application's

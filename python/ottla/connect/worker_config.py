@@ -225,16 +225,16 @@ class Worker:
         if connector.get(USER) and connector.get(PASSWORD) and not any(map(_SASL_CREDENTIAL.match, overrides)):
             found = self._with_principal(found, connector)
         changed = [name for name, text in overrides.items() if text != found.get(name)]
-        is_elsewhere = any(
+        is_other_cluster = any(
             _is_address(table, name) and not _entries(overrides[name]) <= _entries(found["bootstrap.servers"])
             for name in changed
         )
-        if is_elsewhere:
+        if is_other_cluster:
             found = {name: text for name, text in found.items() if not _is_security(name)}
         elif any(map(_PROTECTION.match, changed)):
             found = {name: text for name, text in found.items() if not _SASL_CREDENTIAL.match(name)}
         # Without any security setting, a client would log in with the worker's OTTLA_CLIENT_CONFIG.
-        no_login = {"security.protocol": "PLAINTEXT"} if is_elsewhere or not is_operator else {}
+        no_login = {"security.protocol": "PLAINTEXT"} if is_other_cluster or not is_operator else {}
         return no_login | found | overrides
 
     def _with_principal(self, settings: dict[str, str], connector: Mapping[str, str]) -> dict[str, str]:

@@ -195,7 +195,7 @@ def of_partitions(snapshot: ClusterSnapshot, degraded: Mapping[str, Iterable[int
         if is_offline and cause == "down":
             remedy = "Start it again."  # a reassignment needs a leader to copy from
         if is_offline and cause in ("down", "disk") and not snapshot.no_controller:
-            remedy += " If its records are lost for good, see `ottla topics accept-loss --help`."
+            remedy += " If its records are lost permanently, see `ottla topics accept-loss --help`."
         severity: Severity = "bad" if is_offline else "note" if cause == "moving" else "warning"
         state = f"{'is' if len(partitions) == 1 else 'are'} {'offline' if is_offline else 'under-replicated'}"
         partitions.sort(key=lambda partition: partition.topic.startswith("_"))

@@ -280,7 +280,7 @@ class Site:
         return user.schemas[1]
 
     async def require(self, operation: AclOperation, action: str, service: str | None = None) -> None:
-        """Ask a broker whether the user has an operation on the cluster, and raise `PageError` if not.
+        """Check with a broker whether the user has an operation on the cluster, and raise `PageError` if not.
 
         Nothing is required if the action goes to a `service` that checks the user's ACLs itself.
         """

@@ -168,7 +168,7 @@ class Migration:
         try:
             await self._source.network.retrying(check)
         except KafkaError as error:
-            self._report.fail("hidden topics", f"the source cannot tell whether it has any: {error}")
+            self._report.fail("hidden topics", f"the source cannot report whether it has any: {error}")
 
     async def _sync_others(self, *, is_final: bool, ends: Mapping[TopicPartition, int] | None = None) -> None:
         """Copy the groups and ACLs, and report the partitions that have stopped."""

@@ -1,4 +1,4 @@
-"""What a migration is asked to copy, and what it has to say about the result."""
+"""What a migration is to copy, and the report of its result."""
 
 from __future__ import annotations
 

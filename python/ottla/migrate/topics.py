@@ -125,7 +125,7 @@ class Topics:
         self._rejected: set[tuple[str, str]] = set()
 
     async def selected(self) -> dict[str, TopicView]:
-        """List the source's topics to copy, and report those that were asked for by name in vain."""
+        """List the source's topics to copy, and report named ones that do not exist."""
         selection, network = self._selection, self._source.network
         views = {view.name: view for view in await self._source.topics.list_topics()}
         if (cluster_id := network.view.cluster_id) != self._mirrors.source_cluster_id:

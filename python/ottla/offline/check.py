@@ -107,10 +107,10 @@ def check_partition(directory: Path, summary: Summary) -> Iterator[Finding]:
         base = base_offset_of(path)
         if base < next_offset:
             text = f"starts at {base}, but the segment before it reaches to {next_offset - 1}"
-            yield Finding(Severity.DAMAGE, path, text)
+            yield Finding(Severity.CORRUPTION, path, text)
         elif 0 <= next_offset < base and not was_compacted:
             text = f"starts at {base}, but the segment before it ends at {next_offset - 1}: a segment is missing"
-            yield Finding(Severity.DAMAGE, path, text)
+            yield Finding(Severity.CORRUPTION, path, text)
         positions: dict[int, BatchAt] = {}
         is_last = number == len(segments) - 1
         yield from _check_segment(
@@ -145,7 +145,7 @@ def _check_segment(
         if isinstance(item, Stop):
             if item.later_magic is not None:
                 text = f"{item.reason}: the data is left unchanged, and the partition is not served"
-                yield Finding(Severity.DAMAGE, path, text, item.position)
+                yield Finding(Severity.CORRUPTION, path, text, item.position)
             elif item.is_torn_tail and tail_may_be_torn:
                 text = f"torn tail: {item.reason}; it is truncated at the next startup"
                 yield Finding(Severity.NOTE, path, text, item.position)
@@ -154,17 +154,17 @@ def _check_segment(
                 text = f"{until - item.position} bytes are corrupt: {item.reason}"
                 if item.next_position is not None:
                     text += f"; the next intact batch is at byte {item.next_position}"
-                yield Finding(Severity.DAMAGE, path, text, item.position)
+                yield Finding(Severity.CORRUPTION, path, text, item.position)
             continue
         batch = item.batch
         if batch.base_offset < expected:
             if before is not None and expected_before <= batch.base_offset < before.batch.base_offset:
                 # The checksum does not cover the base offset. The previous batch is the one that is out of order.
                 text = f"batch at offset {before.batch.base_offset} is followed by offset {batch.base_offset}"
-                yield Finding(Severity.DAMAGE, path, text, before.position)
+                yield Finding(Severity.CORRUPTION, path, text, before.position)
             else:
                 text = f"batch at offset {batch.base_offset} where {expected} or more is expected"
-                yield Finding(Severity.DAMAGE, path, text, item.position)
+                yield Finding(Severity.CORRUPTION, path, text, item.position)
         if item.magic < MAGIC:
             old[item.magic] = old.get(item.magic, 0) + 1
             leader_epoch = epoch  # formats v0 and v1 have no leader epoch
@@ -172,13 +172,13 @@ def _check_segment(
             leader_epoch = batch.partition_leader_epoch
         if leader_epoch < epoch:
             text = f"leader epoch {leader_epoch} after {epoch}"
-            yield Finding(Severity.DAMAGE, path, text, item.position)
+            yield Finding(Severity.CORRUPTION, path, text, item.position)
         records = batch.records
         if records and not (batch.base_offset <= records[0][0] and records[-1][0] <= batch.last_offset):
             text = (
                 f"records {records[0][0]} to {records[-1][0]} in a batch of {batch.base_offset} to {batch.last_offset}"
             )
-            yield Finding(Severity.DAMAGE, path, text, item.position)
+            yield Finding(Severity.CORRUPTION, path, text, item.position)
         before, expected_before = item, expected
         expected, epoch = batch.last_offset + 1, leader_epoch
         positions[item.position] = item

@@ -8,11 +8,11 @@ from pathlib import Path
 
 
 class Severity(Enum):
-    """NOTE: no action needed. WARNING: can be rebuilt from the log. DAMAGE: records are lost or unreadable."""
+    """NOTE: no action needed. WARNING: can be rebuilt from the log. CORRUPTION: records are unreadable or lost."""
 
     NOTE = "note"
     WARNING = "warning"
-    DAMAGE = "damage"
+    CORRUPTION = "corruption"
 
 
 @dataclass(frozen=True, slots=True)

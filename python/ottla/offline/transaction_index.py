@@ -41,14 +41,14 @@ def check_transaction_index(
             return
         if ended.get(row.last_offset) != row.producer_id:
             text = f"row {number}: there is no abort marker of producer {row.producer_id} at {row.last_offset}"
-            yield Finding(Severity.DAMAGE, path, text, at)
+            yield Finding(Severity.CORRUPTION, path, text, at)
         before = row.last_offset
     for offset in sorted(certain - {row.last_offset for row in rows}):
         text = f"the transaction that producer {ended[offset]} aborted at {offset} has no row"
         if may_lack_rows:
             yield Finding(Severity.NOTE, path, f"{text}: it is added at the next startup")
         else:
-            yield Finding(Severity.DAMAGE, path, f"{text}: its records are read as if it had been committed")
+            yield Finding(Severity.CORRUPTION, path, f"{text}: its records are read as if it had been committed")
 
 
 def _is_plausible(row: AbortedTransactionEntry, before: int) -> bool:

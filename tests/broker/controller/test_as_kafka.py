@@ -21,7 +21,7 @@ from tests.golden.recorded import load
 from tests.kit.controller import Cluster
 
 DIFFERENT: Final = {
-    "describe: broker": "Kafka forgets log.retention.hours of its file while log.retention.ms is set dynamically.",
+    "describe: broker": "Kafka omits log.retention.hours of its file while log.retention.ms is set dynamically.",
 }
 """Steps whose responses differ on purpose."""
 

@@ -94,7 +94,7 @@ def test_brokers_that_time_out_together_leave_no_dead_leader() -> None:
     assert cluster.partition("t", 0).isr == (3,)
     last = cluster.partition("both")
     assert (last.leader, last.isr) == (NO_LEADER, ())
-    assert len(last.eligible_leader_replicas) == 1, "whoever went last holds everything"
+    assert len(last.eligible_leader_replicas) == 1, "the replica that left last holds everything"
 
 
 def test_a_duplicate_broker_id_is_rejected_while_the_first_broker_is_alive() -> None:
@@ -134,7 +134,7 @@ def test_controlled_shutdown_moves_leadership_and_completes_when_all_brokers_kno
     assert (cluster.partition("t").leader, cluster.partition("t").isr) == (2, (2,))
     cluster.heartbeat(2)
     waiting = cluster.heartbeat(1, want_shut_down=True)
-    assert (waiting.is_fenced, waiting.should_shut_down) == (False, False), "broker 3 might still ask it"
+    assert (waiting.is_fenced, waiting.should_shut_down) == (False, False), "broker 3 might still fetch from it"
     cluster.heartbeat(3)
     gone = cluster.heartbeat(1, want_shut_down=True)
     assert (gone.is_fenced, gone.should_shut_down) == (True, True)
@@ -166,7 +166,7 @@ def test_a_broker_known_to_be_down_is_fenced_before_its_session_expires() -> Non
     create(cluster, "t", (1, 2))
     cluster.take(cluster.controller.on_broker_lost(1))
     assert (cluster.image().brokers[1].fenced, cluster.partition("t").leader) == (True, 2)
-    assert cluster.register(1).error_code is ErrorCode.NONE, "whoever comes next with its id is let in"
+    assert cluster.register(1).error_code is ErrorCode.NONE, "the next broker with its id is accepted"
     assert not cluster.controller.on_broker_lost(1), "it is fenced already"
 
 
@@ -281,7 +281,7 @@ def test_leadership_returns_to_preferred_replicas_that_are_in_sync_again() -> No
     cluster.take(cluster.controller.on_broker_lost(1))
     cluster.register(1)
     cluster.heartbeat(1)
-    assert not cluster.controller.balance_leaders(), "nobody else has all records yet"
+    assert not cluster.controller.balance_leaders(), "no other replica has all records yet"
     topic_id = cluster.image().topic_ids["t"]
     cluster.take([PartitionChangeRecord(partition_id=0, topic_id=topic_id, isr=(2, 1))])
     cluster.take(cluster.controller.balance_leaders())

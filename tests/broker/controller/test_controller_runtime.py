@@ -295,7 +295,7 @@ def test_a_controller_that_learns_late_of_its_deposition_does_not_spin(
     """The quorum rejects appends immediately, but reports its resignation only once the new epoch is on disk."""
     rejections = []
 
-    async def refuse(offset: int, _epoch: int) -> None:
+    async def reject(offset: int, _epoch: int) -> None:
         rejections.append(offset)
         assert len(rejections) < 100
         raise QuorumNotLeaderError("deposed")
@@ -303,7 +303,7 @@ def test_a_controller_that_learns_late_of_its_deposition_does_not_spin(
     async def work(runtime: ControllerRuntime) -> None:
         await start_broker(runtime)
         await trio.testing.wait_all_tasks_blocked()
-        monkeypatch.setattr(runtime.quorum, "wait_committed", refuse)
+        monkeypatch.setattr(runtime.quorum, "wait_committed", reject)
         jump(10)
         await trio.testing.wait_all_tasks_blocked()
         assert len(rejections) == 1

@@ -93,7 +93,7 @@ def test_a_proposal_with_another_broker_epoch_is_rejected() -> None:
 def test_a_replica_that_leaves_the_isr_below_the_minimum_stays_eligible() -> None:
     cluster = started(1, 2, 3, min_isr=2, elr=True)
     crash(cluster, 2)
-    assert summary(cluster.partition("t")) == (1, (1, 3), (), ()), "above it nobody need be remembered"
+    assert summary(cluster.partition("t")) == (1, (1, 3), (), ()), "above it no replica needs to stay eligible"
     crash(cluster, 3)
     assert summary(cluster.partition("t")) == (1, (1,), (3,), ())
     crash(cluster, 1)
@@ -116,7 +116,7 @@ def test_a_crashed_replica_is_not_eligible() -> None:
     assert summary(cluster.partition("t")) == (NO_LEADER, (), (1,), (1,))
     come_back(cluster, 1, clean=False)
     partition = cluster.partition("t")
-    assert summary(partition) == (1, (1,), (), ()), "all have crashed: whoever led last has the most"
+    assert summary(partition) == (1, (1,), (), ()), "all have crashed: the last leader has the most"
     assert partition.leader_recovery_state == 1
     assert propose(cluster, (1, 2), recovering=1).error_code is ErrorCode.INVALID_REQUEST, "alone until recovered"
     assert propose(cluster, (1, 2)).leader_recovery_state == 0

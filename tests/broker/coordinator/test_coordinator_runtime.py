@@ -33,7 +33,7 @@ from tests.kit.fakes import FakeBatch, FakeLog
 GROUP = "group"
 
 
-class Shell:
+class Harness:
     """A runtime under test, with one partition."""
 
     def __init__(self, nursery: trio.Nursery) -> None:
@@ -97,12 +97,12 @@ def caller(token: int) -> Caller:
     return Caller(token=token, api_version=9, client_id="c", client_host="/h", unique_id="u")
 
 
-def run(test: Callable[[Shell], Awaitable[None]]) -> None:
+def run(test: Callable[[Harness], Awaitable[None]]) -> None:
     async def main() -> None:
         async with trio.open_nursery() as nursery:
-            shell = Shell(nursery)
-            await nursery.start(shell.runtime.run)
-            await test(shell)
+            harness = Harness(nursery)
+            await nursery.start(harness.runtime.run)
+            await test(harness)
             nursery.cancel_scope.cancel()
 
     trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0))
@@ -113,41 +113,41 @@ def offset_commit(offset: int) -> records.CoordinatorRecord:
 
 
 def test_requests_are_rejected_until_the_log_is_loaded() -> None:
-    async def test(shell: Shell) -> None:
-        shell.log.records = [offset_commit(i) for i in range(5)]
-        shell.log.high_watermark = 5
-        shell.log.read_delay_s = 1
-        assert shell.error() is ErrorCode.NOT_COORDINATOR
-        shell.runtime.start(0, shell.log)
+    async def test(harness: Harness) -> None:
+        harness.log.records = [offset_commit(i) for i in range(5)]
+        harness.log.high_watermark = 5
+        harness.log.read_delay_s = 1
+        assert harness.error() is ErrorCode.NOT_COORDINATOR
+        harness.runtime.start(0, harness.log)
         await trio.sleep(0.5)
-        assert shell.error() is ErrorCode.COORDINATOR_LOAD_IN_PROGRESS
+        assert harness.error() is ErrorCode.COORDINATOR_LOAD_IN_PROGRESS
         await trio.sleep(5)
-        assert shell.committed() == 4
+        assert harness.committed() == 4
 
     run(test)
 
 
 def test_loading_waits_for_uncommitted_records() -> None:
-    async def test(shell: Shell) -> None:
-        shell.log.records = [offset_commit(1), offset_commit(2)]
-        shell.log.high_watermark = 1
-        shell.runtime.start(0, shell.log)
+    async def test(harness: Harness) -> None:
+        harness.log.records = [offset_commit(1), offset_commit(2)]
+        harness.log.high_watermark = 1
+        harness.runtime.start(0, harness.log)
         await trio.sleep(1)
-        assert shell.error() is ErrorCode.COORDINATOR_LOAD_IN_PROGRESS
-        shell.log.commit()
+        assert harness.error() is ErrorCode.COORDINATOR_LOAD_IN_PROGRESS
+        harness.log.commit()
         await trio.sleep(1)
-        assert shell.committed() == 2
+        assert harness.committed() == 2
 
     run(test)
 
 
 def test_loading_skips_gaps_control_records_and_transactions() -> None:
-    async def test(shell: Shell) -> None:
+    async def test(harness: Harness) -> None:
         record = offset_commit(7)
         aborted = offset_commit(8)
-        shell.log.records = [record] * 12
-        shell.log.high_watermark = 12
-        shell.log.batches = [
+        harness.log.records = [record] * 12
+        harness.log.high_watermark = 12
+        harness.log.batches = [
             # Compaction has removed offsets 0 to 3, and all but one record of the next batch.
             FakeBatch(4, [(6, 0, record.key, offset_commit(6).value, ()), (7, 0, b"\0\x03", b"\0\0", ())]),
             FakeBatch(8, [(8, 0, record.key, record.value, ())], transactional=True, producer_id=1),
@@ -155,27 +155,27 @@ def test_loading_skips_gaps_control_records_and_transactions() -> None:
             FakeBatch(10, [(10, 0, b"\0\0\0\1", b"\0\0\0\0\0\0", ())], control=True, producer_id=1),
             FakeBatch(11, [(11, 0, b"\0\0\0\0", b"\0\0\0\0\0\0", ())], control=True, producer_id=2),
         ]
-        await shell.serve()
-        assert shell.committed() == 7
+        await harness.serve()
+        assert harness.committed() == 7
 
     run(test)
 
 
 @pytest.mark.parametrize(("is_deleted", "committed"), [(False, 38), (True, -1)])
 def test_loading_keeps_the_last_value_of_a_repeated_key(is_deleted: bool, committed: int) -> None:
-    async def test(shell: Shell) -> None:
+    async def test(harness: Harness) -> None:
         key = offset_commit(0).key
-        shell.log.records = [offset_commit(0)] * 40
-        shell.log.high_watermark = 40
-        shell.log.batches = [
+        harness.log.records = [offset_commit(0)] * 40
+        harness.log.high_watermark = 40
+        harness.log.batches = [
             *(FakeBatch(n, [(n, 0, key, offset_commit(n).value, ())]) for n in range(20)),
             FakeBatch(20, [(20, 0, key, offset_commit(90).value, ())], transactional=True, producer_id=1),
             *(FakeBatch(n, [(n, 0, key, offset_commit(n).value, ())]) for n in range(21, 38)),
             FakeBatch(38, [(38, 0, key, None if is_deleted else offset_commit(38).value, ())]),
             FakeBatch(39, [(39, 0, b"\0\0\0\0", b"\0\0\0\0\0\0", ())], control=True, producer_id=1),
         ]
-        await shell.serve()
-        assert shell.committed() == committed
+        await harness.serve()
+        assert harness.committed() == committed
 
     run(test)
 
@@ -185,52 +185,52 @@ MOVED = KafkaError(ErrorCode.NOT_LEADER_OR_FOLLOWER)
 
 @pytest.mark.parametrize("error", [KafkaError(ErrorCode.KAFKA_STORAGE_ERROR), OSError(), ValueError("bad crc"), MOVED])
 def test_an_unreadable_log_is_not_served_until_it_is_readable(error: Exception, caplog: Any) -> None:
-    async def test(shell: Shell) -> None:
-        shell.log.records = [offset_commit(1)]
-        shell.log.high_watermark = 1
-        shell.log.read_error = error
-        shell.runtime.start(0, shell.log)
+    async def test(harness: Harness) -> None:
+        harness.log.records = [offset_commit(1)]
+        harness.log.high_watermark = 1
+        harness.log.read_error = error
+        harness.runtime.start(0, harness.log)
         await trio.sleep(1)
-        assert shell.error() is ErrorCode.COORDINATOR_NOT_AVAILABLE
+        assert harness.error() is ErrorCode.COORDINATOR_NOT_AVAILABLE
         assert ("coordinator_load_failed" in caplog.text) == (error is not MOVED)
-        shell.log.read_error = None
+        harness.log.read_error = None
         await trio.sleep(LOAD_RETRY_S)
         is_corrupt = isinstance(error, ValueError)
-        assert shell.error() is (ErrorCode.COORDINATOR_NOT_AVAILABLE if is_corrupt else ErrorCode.NONE)
+        assert harness.error() is (ErrorCode.COORDINATOR_NOT_AVAILABLE if is_corrupt else ErrorCode.NONE)
         if not is_corrupt:
-            assert shell.committed() == 1
+            assert harness.committed() == 1
 
     run(test)
 
 
 def test_failed_log_reads_are_retried_with_backoff() -> None:
-    async def test(shell: Shell) -> None:
-        shell.log.records = [offset_commit(1)]
-        shell.log.high_watermark = 1
-        shell.log.read_error = OSError("dead")
-        shell.runtime.start(0, shell.log)
-        await shell.runtime.wait_loaded()
+    async def test(harness: Harness) -> None:
+        harness.log.records = [offset_commit(1)]
+        harness.log.high_watermark = 1
+        harness.log.read_error = OSError("dead")
+        harness.runtime.start(0, harness.log)
+        await harness.runtime.wait_loaded()
         await trio.sleep(3 * LOAD_RETRY_S + 1)  # two more load attempts fail
-        shell.log.read_error = None
+        harness.log.read_error = None
         await trio.sleep(4 * LOAD_RETRY_S - 2)
-        assert shell.error() is ErrorCode.COORDINATOR_NOT_AVAILABLE
+        assert harness.error() is ErrorCode.COORDINATOR_NOT_AVAILABLE
         await trio.sleep(2)
-        assert shell.committed() == 1
+        assert harness.committed() == 1
 
     run(test)
 
 
 def test_a_reply_waits_for_the_high_watermark() -> None:
-    async def test(shell: Shell) -> None:
-        await shell.serve()
-        shell.log.holding = True
-        result = shell.begin_commit(5)
+    async def test(harness: Harness) -> None:
+        await harness.serve()
+        harness.log.holding = True
+        result = harness.begin_commit(5)
         await trio.sleep(1)
         assert result == []
-        assert shell.committed() == -1
-        shell.log.commit()
+        assert harness.committed() == -1
+        harness.log.commit()
         await trio.lowlevel.checkpoint()
-        assert shell.committed() == 5
+        assert harness.committed() == 5
         await trio.testing.wait_all_tasks_blocked()
         assert result == [ErrorCode.NONE]
 
@@ -238,14 +238,16 @@ def test_a_reply_waits_for_the_high_watermark() -> None:
 
 
 def test_write_nowait_returns_the_reply_or_a_pending_reply() -> None:
-    async def test(shell: Shell) -> None:
-        await shell.serve()
-        reply = shell.runtime.write_nowait(0, lambda _machine, token, _now: Outcome().reply(token, "reply"))
+    async def test(harness: Harness) -> None:
+        await harness.serve()
+        reply = harness.runtime.write_nowait(0, lambda _machine, token, _now: Outcome().reply(token, "reply"))
         assert reply == "reply"
         with pytest.raises(KafkaError, match="NOT_COORDINATOR"):
-            shell.runtime.write_nowait(1, shell.committing(5))
-        shell.log.holding = True
-        waited, called_back, dropped = (shell.runtime.write_nowait(0, shell.committing(offset)) for offset in (5, 6, 7))
+            harness.runtime.write_nowait(1, harness.committing(5))
+        harness.log.holding = True
+        waited, called_back, dropped = (
+            harness.runtime.write_nowait(0, harness.committing(offset)) for offset in (5, 6, 7)
+        )
         assert isinstance(waited, PendingReply)
         assert isinstance(called_back, PendingReply)
         assert isinstance(dropped, PendingReply)
@@ -256,10 +258,10 @@ def test_write_nowait_returns_the_reply_or_a_pending_reply() -> None:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(waited.wait)
             await trio.testing.wait_all_tasks_blocked()
-            shell.log.commit()
+            harness.log.commit()
             assert [type(reply) for reply in came] == [OffsetCommitResponse]
-        assert shell.committed() == 7
-        assert not shell.runtime._parked
+        assert harness.committed() == 7
+        assert not harness.runtime._parked
 
     run(test)
 
@@ -267,36 +269,36 @@ def test_write_nowait_returns_the_reply_or_a_pending_reply() -> None:
 def test_a_callback_may_submit_another_request() -> None:
     """A shard finishes one request, including its callbacks, before it handles the next."""
 
-    async def test(shell: Shell) -> None:
-        await shell.serve()
-        shell.log.holding = True
+    async def test(harness: Harness) -> None:
+        await harness.serve()
+        harness.log.holding = True
         came: list[str] = []
 
         def retry(get: Callable[[], object]) -> None:
             get()
             came.append("first")
-            again = shell.runtime.write_nowait(0, shell.committing(6))
+            again = harness.runtime.write_nowait(0, harness.committing(6))
             assert isinstance(again, PendingReply)
             again.then(lambda get: came.append(type(get()).__name__))
 
         for name in ("retry", "note"):
-            found = shell.runtime.write_nowait(0, shell.committing(5))
+            found = harness.runtime.write_nowait(0, harness.committing(5))
             assert isinstance(found, PendingReply)
             found.then(retry if name == "retry" else lambda _get: came.append("second"))
-        shell.log.commit()
+        harness.log.commit()
         assert came == ["first", "second"]
-        shell.log.commit()
+        harness.log.commit()
         assert came == ["first", "second", "OffsetCommitResponse"]
-        assert shell.committed() == 6
+        assert harness.committed() == 6
 
     run(test)
 
 
 def test_stopping_runs_pending_callbacks() -> None:
-    async def test(shell: Shell) -> None:
-        await shell.serve()
-        shell.log.holding = True
-        found = shell.runtime.write_nowait(0, shell.committing(5))
+    async def test(harness: Harness) -> None:
+        await harness.serve()
+        harness.log.holding = True
+        found = harness.runtime.write_nowait(0, harness.committing(5))
         assert isinstance(found, PendingReply)
         came: list[ErrorCode] = []
 
@@ -306,18 +308,18 @@ def test_stopping_runs_pending_callbacks() -> None:
             came.append(stopped.value.code)
 
         found.then(note)
-        shell.runtime.stop(0)
+        harness.runtime.stop(0)
         assert came == [ErrorCode.NOT_COORDINATOR]
-        assert not shell.runtime._parked
+        assert not harness.runtime._parked
 
     run(test)
 
 
 def test_waiting_ends_with_the_timeout() -> None:
-    async def test(shell: Shell) -> None:
-        await shell.serve()
-        shell.log.holding = True
-        result = shell.begin_commit(5)
+    async def test(harness: Harness) -> None:
+        await harness.serve()
+        harness.log.holding = True
+        result = harness.begin_commit(5)
         await trio.sleep(4.99)
         assert result == []
         await trio.sleep(0.02)
@@ -327,24 +329,24 @@ def test_waiting_ends_with_the_timeout() -> None:
 
 
 def test_rejected_and_lost_appends_are_reported_to_the_client() -> None:
-    async def test(shell: Shell) -> None:
-        await shell.serve()
-        shell.log.error = ErrorCode.KAFKA_STORAGE_ERROR
+    async def test(harness: Harness) -> None:
+        await harness.serve()
+        harness.log.error = ErrorCode.KAFKA_STORAGE_ERROR
         with pytest.raises(KafkaError) as rejected:
-            await shell.commit(5)
+            await harness.commit(5)
         assert rejected.value.code is ErrorCode.NOT_COORDINATOR
-        shell.log.error = None
-        await shell.commit(6)
-        shell.log.holding = True
-        result = shell.begin_commit(7)
+        harness.log.error = None
+        await harness.commit(6)
+        harness.log.holding = True
+        result = harness.begin_commit(7)
         await trio.testing.wait_all_tasks_blocked()
-        shell.log.cut(1)
+        harness.log.cut(1)
         await trio.testing.wait_all_tasks_blocked()
         assert result == [ErrorCode.NOT_COORDINATOR]
-        assert shell.committed() == 6
-        shell.log.holding = False
-        await shell.commit(8)
-        assert shell.committed() == 8
+        assert harness.committed() == 6
+        harness.log.holding = False
+        await harness.commit(8)
+        assert harness.committed() == 8
 
     run(test)
 
@@ -352,128 +354,128 @@ def test_rejected_and_lost_appends_are_reported_to_the_client() -> None:
 def test_a_write_lost_to_an_io_error_is_never_acknowledged() -> None:
     """Even if the log has regrown to the same end offset before the next check."""
 
-    async def test(shell: Shell) -> None:
-        await shell.serve()
-        await shell.commit(5)
-        shell.log.holding = True
-        lost = shell.begin_commit(6)
+    async def test(harness: Harness) -> None:
+        await harness.serve()
+        await harness.commit(5)
+        harness.log.holding = True
+        lost = harness.begin_commit(6)
         await trio.testing.wait_all_tasks_blocked()
-        shell.log.holding = False
-        shell.log.lose(1, is_reloaded=True)
-        rejected = shell.begin_commit(7)
+        harness.log.holding = False
+        harness.log.lose(1, is_reloaded=True)
+        rejected = harness.begin_commit(7)
         await trio.testing.wait_all_tasks_blocked()
         assert (lost, rejected) == ([], [ErrorCode.NOT_COORDINATOR]), "it would rest on what is lost"
-        shell.log.on_moved()
-        await shell.runtime.wait_loaded()
+        harness.log.on_moved()
+        await harness.runtime.wait_loaded()
         await trio.testing.wait_all_tasks_blocked()
         assert lost == [ErrorCode.NOT_COORDINATOR]
-        assert shell.committed() == 5
-        await shell.commit(8)
-        assert shell.committed() == 8
-        assert shell.log.high_watermark == 2
+        assert harness.committed() == 5
+        await harness.commit(8)
+        assert harness.committed() == 8
+        assert harness.log.high_watermark == 2
 
     run(test)
 
 
 def test_a_write_kept_by_recovery_applies_although_it_was_reported_lost() -> None:
-    async def test(shell: Shell) -> None:
-        await shell.serve()
-        await shell.commit(5)
-        shell.log.holding = True
-        lost = shell.begin_commit(6)
+    async def test(harness: Harness) -> None:
+        await harness.serve()
+        await harness.commit(5)
+        harness.log.holding = True
+        lost = harness.begin_commit(6)
         await trio.testing.wait_all_tasks_blocked()
-        shell.log.lose(2, is_reloaded=True)
-        shell.log.commit()
-        await shell.runtime.wait_loaded()
+        harness.log.lose(2, is_reloaded=True)
+        harness.log.commit()
+        await harness.runtime.wait_loaded()
         await trio.testing.wait_all_tasks_blocked()
         assert lost == [ErrorCode.NOT_COORDINATOR]
-        assert shell.committed() == 6
+        assert harness.committed() == 6
 
     run(test)
 
 
 def test_a_shard_with_a_mismatched_log_end_offset_is_reloaded() -> None:
-    async def test(shell: Shell) -> None:
-        await shell.serve()
-        await shell.commit(5)
-        shell.log.records.append(offset_commit(6))  # another writer appends
-        shell.log.commit()
-        assert shell.committed() == 5
+    async def test(harness: Harness) -> None:
+        await harness.serve()
+        await harness.commit(5)
+        harness.log.records.append(offset_commit(6))  # another writer appends
+        harness.log.commit()
+        assert harness.committed() == 5
         with pytest.raises(KafkaError) as rejected:
-            await shell.commit(7)
+            await harness.commit(7)
         assert rejected.value.code is ErrorCode.NOT_COORDINATOR
-        await shell.runtime.wait_loaded()
+        await harness.runtime.wait_loaded()
         await trio.testing.wait_all_tasks_blocked()
-        assert shell.committed() == 6
-        await shell.commit(7)
-        assert shell.committed() == 7
+        assert harness.committed() == 6
+        await harness.commit(7)
+        assert harness.committed() == 7
 
     run(test)
 
 
 def test_a_bug_in_the_log_fails_only_that_write() -> None:
-    async def test(shell: Shell) -> None:
-        await shell.serve()
-        append = shell.log.append
+    async def test(harness: Harness) -> None:
+        await harness.serve()
+        append = harness.log.append
 
         def fails(_batch: Batch) -> None:
             raise RuntimeError("a bug")
 
-        shell.log.append = fails  # type: ignore[method-assign]
+        harness.log.append = fails  # type: ignore[method-assign]
         with pytest.raises(KafkaError) as failed:
-            await shell.commit(5)
+            await harness.commit(5)
         assert failed.value.code is ErrorCode.UNKNOWN_SERVER_ERROR
-        shell.log.append = append  # type: ignore[method-assign]
-        await shell.commit(6)
-        assert shell.committed() == 6
+        harness.log.append = append  # type: ignore[method-assign]
+        await harness.commit(6)
+        assert harness.committed() == 6
 
     run(test)
 
 
 def test_stopping_completes_pending_requests() -> None:
-    async def test(shell: Shell) -> None:
-        await shell.serve()
-        shell.log.holding = True
-        result = shell.begin_commit(5)
+    async def test(harness: Harness) -> None:
+        await harness.serve()
+        harness.log.holding = True
+        result = harness.begin_commit(5)
         await trio.testing.wait_all_tasks_blocked()
-        shell.runtime.stop(0)
+        harness.runtime.stop(0)
         await trio.testing.wait_all_tasks_blocked()
         assert result == [ErrorCode.NOT_COORDINATOR]
-        assert shell.error() is ErrorCode.NOT_COORDINATOR
-        shell.runtime.on_partition_moved(0, 1)
+        assert harness.error() is ErrorCode.NOT_COORDINATOR
+        harness.runtime.on_partition_moved(0, 1)
 
     run(test)
 
 
 def test_stopping_cancels_loading() -> None:
-    async def test(shell: Shell) -> None:
-        shell.log.records = [offset_commit(1)]
-        shell.runtime.start(0, shell.log)
+    async def test(harness: Harness) -> None:
+        harness.log.records = [offset_commit(1)]
+        harness.runtime.start(0, harness.log)
         await trio.testing.wait_all_tasks_blocked()
-        shell.runtime.stop(0)
-        shell.log.commit()
+        harness.runtime.stop(0)
+        harness.log.commit()
         await trio.sleep(1)
-        assert shell.error() is ErrorCode.NOT_COORDINATOR
+        assert harness.error() is ErrorCode.NOT_COORDINATOR
 
     run(test)
 
 
 def test_a_disconnected_client_leaks_nothing() -> None:
-    async def test(shell: Shell) -> None:
-        await shell.serve()
-        shell.log.holding = True
+    async def test(harness: Harness) -> None:
+        await harness.serve()
+        harness.log.holding = True
         with trio.move_on_after(1):
-            await shell.commit(5)
-        assert not shell.runtime._parked
-        shell.log.commit()
-        assert shell.committed() == 5
+            await harness.commit(5)
+        assert not harness.runtime._parked
+        harness.log.commit()
+        assert harness.committed() == 5
 
     run(test)
 
 
 def test_deadlines_fire_without_requests() -> None:
-    async def test(shell: Shell) -> None:
-        await shell.serve()
+    async def test(harness: Harness) -> None:
+        await harness.serve()
 
         def join(machine: GroupMachine, token: int, now: Any) -> Outcome:
             request = JoinGroupRequest(
@@ -487,9 +489,9 @@ def test_deadlines_fire_without_requests() -> None:
             return machine.membership.join(request, caller(token), now)
 
         def state() -> str:
-            return shell.runtime.read(0, lambda m, _: m.directory.describe(GROUP, api_version=5).group_state)
+            return harness.runtime.read(0, lambda m, _: m.directory.describe(GROUP, api_version=5).group_state)
 
-        joined: Any = await shell.runtime.write(0, join)
+        joined: Any = await harness.runtime.write(0, join)
         assert joined.generation_id == 1
         await trio.sleep(9.9)
         assert state() == "CompletingRebalance"
@@ -500,35 +502,35 @@ def test_deadlines_fire_without_requests() -> None:
 
 
 def test_a_bug_in_one_shard_reloads_only_that_shard() -> None:
-    async def test(shell: Shell) -> None:
-        await shell.serve()
-        await shell.commit(5)
-        shell.log.holding = True
-        result = shell.begin_commit(6)
+    async def test(harness: Harness) -> None:
+        await harness.serve()
+        await harness.commit(5)
+        harness.log.holding = True
+        result = harness.begin_commit(6)
         await trio.testing.wait_all_tasks_blocked()
-        machine = shell.runtime.read(0, lambda machine, _: machine)
+        machine = harness.runtime.read(0, lambda machine, _: machine)
 
         def fails(_high_watermark: int) -> None:
             raise RuntimeError("a bug")
 
         machine.commit = fails  # type: ignore[method-assign]
-        shell.log.commit()
+        harness.log.commit()
         await trio.testing.wait_all_tasks_blocked()
         assert result == [ErrorCode.NOT_COORDINATOR]
-        assert shell.committed() == 6
-        assert shell.runtime.read(0, lambda machine, _: machine) is not machine
+        assert harness.committed() == 6
+        assert harness.runtime.read(0, lambda machine, _: machine) is not machine
 
     run(test)
 
 
 def test_a_rejected_timer_write_is_retried_after_a_pause() -> None:
-    async def test(shell: Shell) -> None:
-        await shell.serve()
-        machine, ticks_ms = shell.runtime.read(0, lambda machine, _: machine), []
+    async def test(harness: Harness) -> None:
+        await harness.serve()
+        machine, ticks_ms = harness.runtime.read(0, lambda machine, _: machine), []
         machine.next_deadline_ms = lambda: 0 if len(ticks_ms) < 3 else None  # type: ignore[method-assign]
         machine.on_tick = lambda now: ticks_ms.append(now.now_ms) or Outcome().write([offset_commit(1)])  # type: ignore[method-assign]
-        shell.log.error = ErrorCode.NOT_ENOUGH_REPLICAS
-        shell.begin_commit(1)
+        harness.log.error = ErrorCode.NOT_ENOUGH_REPLICAS
+        harness.begin_commit(1)
         await trio.sleep(1)
         assert ticks_ms == [0, 100, 200]
 
@@ -536,18 +538,18 @@ def test_a_rejected_timer_write_is_retried_after_a_pause() -> None:
 
 
 def test_a_bug_at_a_deadline_reloads_that_shard() -> None:
-    async def test(shell: Shell) -> None:
-        await shell.serve()
-        await shell.commit(5)
-        machine = shell.runtime.read(0, lambda machine, _: machine)
+    async def test(harness: Harness) -> None:
+        await harness.serve()
+        await harness.commit(5)
+        machine = harness.runtime.read(0, lambda machine, _: machine)
 
         def fails(_now: Any) -> Outcome:
             raise RuntimeError("a bug")
 
         machine.on_tick = fails  # type: ignore[method-assign]
         await trio.sleep(601)
-        assert shell.committed() == 5
-        assert shell.runtime.read(0, lambda machine, _: machine) is not machine
+        assert harness.committed() == 5
+        assert harness.runtime.read(0, lambda machine, _: machine) is not machine
 
     run(test)
 
@@ -557,39 +559,39 @@ def delete_topic(machine: GroupMachine, _now: Any) -> Outcome:
 
 
 def test_commands_reach_served_shards_only() -> None:
-    async def test(shell: Shell) -> None:
-        shell.runtime.command(0, delete_topic)
-        await shell.serve()
-        await shell.commit(5)
-        shell.runtime.command(0, delete_topic)
+    async def test(harness: Harness) -> None:
+        harness.runtime.command(0, delete_topic)
+        await harness.serve()
+        await harness.commit(5)
+        harness.runtime.command(0, delete_topic)
         await trio.sleep(1)
-        assert shell.committed() == -1
+        assert harness.committed() == -1
 
     run(test)
 
 
 def test_commands_wait_until_loading_is_over() -> None:
-    async def test(shell: Shell) -> None:
-        shell.log.records = [offset_commit(1)]
-        shell.log.high_watermark = 1
-        shell.log.read_delay_s = 1
-        shell.runtime.start(0, shell.log)
-        shell.runtime.command(0, delete_topic)
+    async def test(harness: Harness) -> None:
+        harness.log.records = [offset_commit(1)]
+        harness.log.high_watermark = 1
+        harness.log.read_delay_s = 1
+        harness.runtime.start(0, harness.log)
+        harness.runtime.command(0, delete_topic)
         await trio.sleep(5)
-        assert shell.committed() == -1
+        assert harness.committed() == -1
 
     run(test)
 
 
 def test_a_caller_can_wait_until_all_shards_are_loaded() -> None:
-    async def test(shell: Shell) -> None:
-        shell.log.records = [offset_commit(1)]
-        shell.log.high_watermark = 1
-        shell.log.read_delay_s = 3
-        shell.runtime.start(0, shell.log)
+    async def test(harness: Harness) -> None:
+        harness.log.records = [offset_commit(1)]
+        harness.log.high_watermark = 1
+        harness.log.read_delay_s = 3
+        harness.runtime.start(0, harness.log)
         started = trio.current_time()
-        await shell.runtime.wait_loaded()
+        await harness.runtime.wait_loaded()
         assert trio.current_time() - started == pytest.approx(3)
-        assert shell.committed() == 1
+        assert harness.committed() == 1
 
     run(test)

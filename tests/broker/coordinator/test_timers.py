@@ -19,7 +19,7 @@ def test_a_renewed_deadline_fires_at_its_new_time_only() -> None:
     assert timers.pop_due(1000) is None
 
 
-def test_cancelled_deadlines_do_not_pile_up_behind_an_earlier_one() -> None:
+def test_cancelled_deadlines_do_not_pile_up_after_an_earlier_one() -> None:
     timers, cancelled = Timers[int](), [Deadline(number) for number in range(1000)]
     timers.schedule(Deadline(-1), 1)
     for deadline in cancelled:

@@ -120,7 +120,7 @@ class TransactionalOffsetsModel(RuleBasedStateMachine):
         self.group.holding = True
 
     @rule(part=st.floats(0, 1))
-    def let_go(self, part: float) -> None:
+    def advance_high_watermark(self, part: float) -> None:
         """Advance the high watermark, not always to the log end."""
         uncommitted = len(self.group.entries) - self.group.high_watermark
         self.group.commit(self.group.high_watermark + round(uncommitted * part))

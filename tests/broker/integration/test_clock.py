@@ -91,7 +91,7 @@ def test_a_clock_jump_disrupts_no_client(tmp_path: Path, wrong_by_s: Path) -> No
             began_s = time.monotonic()
             parked = wire.fetch("stamped", count, max_wait_ms=300)
             assert parked.error_code is ErrorCode.NONE
-            assert 0.2 < time.monotonic() - began_s < 2, "a wait is as long as it was asked for"
+            assert 0.2 < time.monotonic() - began_s < 2, "a wait is as long as requested"
             for _ in range(5):
                 assert wire.produce("stamped", b"x").error_code is ErrorCode.NONE
                 count += 1

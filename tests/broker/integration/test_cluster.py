@@ -138,6 +138,6 @@ def test_a_broker_only_node_joins_and_a_node_of_another_cluster_is_rejected(tmp_
             BrokerProcess(pair.nodes[2].data_dir).start()
         with BrokerProcess(tmp_path / "other", settings={"node.id": "2"}):
             pass
-        stranger = BrokerProcess(tmp_path / "other", settings=pair.nodes[2].settings)
+        foreign = BrokerProcess(tmp_path / "other", settings=pair.nodes[2].settings)
         with pytest.raises(BrokerFailed, match="the log directories of node 2 are of"):
-            stranger.start()
+            foreign.start()

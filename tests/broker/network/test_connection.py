@@ -99,10 +99,10 @@ def test_a_rejection_or_a_bug_closes_the_connection_without_stopping_the_broker(
     async def bug_in_task(_connection: Connection, _request: Any) -> Response:
         raise RuntimeError("a bug")
 
-    async def refuse(_connection: Connection, _request: Any) -> Response:
+    async def reject(_connection: Connection, _request: Any) -> Response:
         return CloseConnection("no")
 
-    assert run(send_request, refuse) == ["no"]
+    assert run(send_request, reject) == ["no"]
     assert run(send_request, at_once=lambda _request: CloseConnection("no")) == ["no"]
     assert run(send_request, bug_in_task) == ["internal error"]
     assert run(send_request, at_once=bug) == ["internal error"]

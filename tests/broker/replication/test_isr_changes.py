@@ -55,7 +55,7 @@ class Plane:
         return taken
 
     def reject_isr_change(self, *rejected: Any) -> None:
-        self.reported.append(("refused", *rejected))
+        self.reported.append(("rejected", *rejected))
         self.settled.set()
 
     def lead(
@@ -151,7 +151,7 @@ def test_a_request_to_a_lost_or_stale_controller_is_retried() -> None:
 
 
 def test_the_old_isr_applies_only_if_the_change_definitely_failed() -> None:
-    assert outcome(ErrorCode.INELIGIBLE_REPLICA) == ([("refused", "t", 0, 7)], 1)
+    assert outcome(ErrorCode.INELIGIBLE_REPLICA) == ([("rejected", "t", 0, 7)], 1)
     assert outcome(ErrorCode.INVALID_UPDATE_VERSION) == ([], 1)
 
 
@@ -160,7 +160,7 @@ def test_a_response_for_a_deleted_topic_does_not_affect_its_recreated_successor(
 
 
 def test_a_deleted_topic_needs_no_controller() -> None:
-    assert outcome(topic="deleted") == ([("refused", "deleted", 0, 7)], 0)
+    assert outcome(topic="deleted") == ([("rejected", "deleted", 0, 7)], 0)
 
 
 def test_a_full_replica_that_an_internal_topic_needs_is_proposed() -> None:
@@ -173,4 +173,4 @@ def test_a_full_replica_that_an_internal_topic_needs_is_proposed() -> None:
     [(CONSUMER_OFFSETS, DIRECTORY_FULL, 1), (CONSUMER_OFFSETS, DIRECTORY_FAILED, 2), ("t", DIRECTORY_FULL, 2)],
 )
 def test_no_other_unwritable_replica_is_proposed(topic: str, directory: uuid.UUID, min_isr: int) -> None:
-    assert outcome(topic=topic, directory=directory, min_isr=min_isr) == ([("refused", topic, 0, 7)], 0)
+    assert outcome(topic=topic, directory=directory, min_isr=min_isr) == ([("rejected", topic, 0, 7)], 0)

@@ -24,4 +24,4 @@ def test_a_broker_does_not_lead_based_on_metadata_from_before_its_start() -> Non
     partition = cluster.partition("t")
     assert role_of(partition, 1, has_registered=False) == Follower(leader_id=-1, leader_epoch=0, partition_epoch=0)
     assert role_of(partition, 2, has_registered=False) == role_of(partition, 2)
-    assert isinstance(role_of(cluster.partition("lone"), 1, has_registered=False), Leader), "nobody has more"
+    assert isinstance(role_of(cluster.partition("lone"), 1, has_registered=False), Leader), "no replica has more"

@@ -15,7 +15,7 @@ from ottla.broker.rpc.peer import Peer
 from ottla.broker.rpc.server import Caller, serve_nodes
 from ottla.errors import ErrorCode, KafkaError
 
-ECHO, WAIT, TELL, CLOSE = 1, 2, 3, 4
+ECHO, WAIT, NOTIFY, CLOSE = 1, 2, 3, 4
 
 
 class Node:
@@ -30,7 +30,7 @@ class Node:
         self.closed = 0
 
     def serve(self, caller: Caller, request: RequestFrame) -> Coroutine[Any, Any, bytes | None] | None:
-        if request.key == TELL:
+        if request.key == NOTIFY:
             self.reported.append(request.body)
             return None
         if request.key == CLOSE:
@@ -102,10 +102,10 @@ def test_a_lost_connection_is_reported_and_reestablished() -> None:
 
 def test_one_way_messages_arrive_in_order() -> None:
     async def work(node: Node, peer: Peer) -> None:
-        assert not peer.send_nowait(TELL, b"lost: there is no connection yet")
+        assert not peer.send_nowait(NOTIFY, b"lost: there is no connection yet")
         await peer.connected()
         for number in range(1000):
-            assert peer.send_nowait(TELL, b"%d" % number)
+            assert peer.send_nowait(NOTIFY, b"%d" % number)
         await peer.call(ECHO, b"", timeout_s=10)
         assert node.reported == [b"%d" % number for number in range(1000)]
 

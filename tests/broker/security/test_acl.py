@@ -93,7 +93,7 @@ def test_super_users_may_do_everything() -> None:
 def test_only_resources_without_any_acl_may_be_open() -> None:
     authorizer = Authorizer([acl(principal="User:bob")], allow_everyone_if_no_acl_found=True)
     assert allows(authorizer, name="other")
-    assert not allows(authorizer), "an ACL of somebody else's closes it"
+    assert not allows(authorizer), "another principal's ACL closes it"
 
 
 @pytest.mark.parametrize(

@@ -260,7 +260,7 @@ def test_offsets_below_the_start_may_be_acknowledged_repeatedly() -> None:
 
 
 @pytest.mark.parametrize(
-    ("ranges", "is_refused"),
+    ("ranges", "is_rejected"),
     [
         (((0, 1), (2, 3)), False),
         (((0, 1), (1, 2)), False),  # accepted here; the share partition detects this overlap later
@@ -272,11 +272,11 @@ def test_offsets_below_the_start_may_be_acknowledged_repeatedly() -> None:
     ],
 )
 def test_acknowledgements_in_a_request_must_be_ascending(
-    ranges: tuple[tuple[int, int], ...], *, is_refused: bool
+    ranges: tuple[tuple[int, int], ...], *, is_rejected: bool
 ) -> None:
     """As in Kafka 4.3.1: no range may start below the last offset of the previous one."""
     said = [Acknowledgement(first, last, (AcknowledgeType.ACCEPT,)) for first, last in ranges]
-    if not is_refused:
+    if not is_rejected:
         check_acknowledgements(said, may_renew=False)
         return
     with pytest.raises(KafkaError) as rejected:

@@ -229,10 +229,10 @@ def test_a_new_record_wakes_only_one_of_many_waiting_fetches() -> None:
             for member in members(world, 100):
                 nursery.start_soon(member.acquire, acquired)
             await trio.testing.wait_all_tasks_blocked()
-            world.native.looks = 0
+            world.native.offset_queries = 0
             produce(world, 1)
             await acquired.wait(5)
-            assert world.native.looks < 30
+            assert world.native.offset_queries < 30
             nursery.cancel_scope.cancel()
 
     run(test)

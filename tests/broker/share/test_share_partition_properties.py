@@ -126,7 +126,7 @@ class SharePartitions(RuleBasedStateMachine):
         readable = {at for b in found if not b.is_skipped for at in range(b.base_offset, b.last_offset + 1)}
         for at, count in taken:
             assert at in readable, "only what was read, and was not aborted, is given out"
-            assert at not in self.held, "nobody else has it"
+            assert at not in self.held, "no other member has it"
             assert at not in self.deciding, "and nothing is being decided about it"
             assert at not in self.final, "what is done with never comes again"
             assert count == self.counts.get(at, 0) + 1 <= SETTINGS.delivery_count_limit

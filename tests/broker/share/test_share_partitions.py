@@ -112,7 +112,7 @@ def test_a_fenced_state_is_read_again() -> None:
         first = world.accept(led, 5)
         world.accept(led, 6)
         assert await first.wait() is ErrorCode.FENCED_STATE_EPOCH
-        assert ErrorCode.FENCED_STATE_EPOCH in woken, "who waits for records looks again"
+        assert ErrorCode.FENCED_STATE_EPOCH in woken, "a waiting fetch checks again"
         assert world.native.watchers == 0
         assert world.partitions.get(KEY) is None
         assert await world.load() is not led
@@ -130,7 +130,7 @@ def test_an_unused_partition_is_evicted() -> None:
         led = await world.load()
         world.acquire(led, 1)
         world.partitions.retire("g")
-        assert len(world.partitions) == 1, "somebody has records of it"
+        assert len(world.partitions) == 1, "a member holds records of it"
 
     run(test)
 

@@ -114,7 +114,7 @@ class Died(Exception):
     """Simulates a crash at this point."""
 
 
-@pytest.mark.parametrize("how", [Died, OSError], ids=["crash", "no room"])
+@pytest.mark.parametrize("how", [Died, OSError], ids=["crash", "no space"])
 @pytest.mark.parametrize("at", range(4))
 def test_interrupted_formatting_is_repeated(
     paths: list[str], monkeypatch: pytest.MonkeyPatch, at: int, how: type[Exception]

@@ -59,7 +59,7 @@ def test_creation_falls_back_to_another_directory(directories: Directories) -> N
     take_away(directories.paths[1])
     assert [directories.make() for _ in range(4)] == ["a"] * 4
     reported = [line for line in directories.plane.warnings() if "could not reserve space" not in line]
-    assert len(reported) == 1, "a directory that failed is not asked again and again"
+    assert len(reported) == 1, "a directory that failed is not queried repeatedly"
     assert "t2-0 is created in another" in reported[0]
     give_back(directories.paths[1])
     assert directories.make(START_MS + SHUNNED_FOR_MS - 1) == "a"

@@ -30,7 +30,7 @@ def test_a_commit_is_acknowledged_when_decided_and_completed_once_the_decision_i
     token = bench.send_end(producer, commit=True)
     assert token not in bench.replies
     assert not bench.completions
-    bench.let_go()
+    bench.advance_high_watermark()
     assert bench.ended(token) == (NONE, producer[0], producer[1] + 1)
     assert bench.completions == [
         PendingCompletion("tx", producer[0], producer[1] + 1, True, 2, frozenset({A, B}), bench.now.wall_ms)
@@ -90,7 +90,7 @@ def test_a_waiting_request_can_be_written_together_with_the_completion() -> None
     bench.complete(bench.completions[0])
     bench._submit(bench.machine.release("tx", bench.now))
     assert add not in bench.replies
-    bench.let_go()
+    bench.advance_high_watermark()
     assert bench.added(add) is NONE
     assert (bench.state().state, bench.state().partitions) == (TransactionState.ONGOING, {A})
 
@@ -106,7 +106,7 @@ def test_a_late_commit_of_one_completion_releases_no_request_that_waits_for_the_
     bench.send_init()  # aborts the transaction that was just opened
     init = bench.send_init()
     bench.holding = False
-    bench.let_go()
+    bench.advance_high_watermark()
     assert init not in bench.replies
     assert bench.state().state is TransactionState.PREPARE_ABORT
     assert [(each.commit, each.partitions) for each in bench.completions] == [(False, {A})]
@@ -215,7 +215,7 @@ def test_a_decision_that_is_committed_late_is_completed() -> None:
     token = bench.send_end(producer, commit=True)
     bench.advance(WRITE_TIMEOUT_MS)
     assert bench.replies[token].error is ErrorCode.REQUEST_TIMED_OUT
-    bench.let_go()
+    bench.advance_high_watermark()
     bench.advance(1_000)
     assert [completion.commit for completion in bench.completions] == [True]
 
@@ -334,7 +334,7 @@ def test_reads_see_only_committed_state() -> None:
     bench.holding = True
     bench.send_add(producer, ("c", 0))
     assert bench.verify(producer, A, ("c", 0)) == [NONE, ErrorCode.TRANSACTION_ABORTABLE]
-    bench.let_go()
+    bench.advance_high_watermark()
     assert bench.verify(producer, A, ("c", 0)) == [NONE, NONE]
 
 
@@ -344,7 +344,7 @@ def test_a_response_without_a_write_waits_for_the_writes_it_depends_on() -> None
     bench.send_add(producer, ("c", 0))
     known = bench.send_add(producer, ("c", 0))
     assert known not in bench.replies
-    bench.let_go()
+    bench.advance_high_watermark()
     assert bench.added(known) is NONE
 
 

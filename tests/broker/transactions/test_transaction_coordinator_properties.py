@@ -54,7 +54,7 @@ class TransactionCoordinatorModel(RuleBasedStateMachine):
         producer = client.producer if goes_on and client.producer else (-1, -1)
         client.producer, client.added = None, set()
         client.requested = ("init", self.bench.send_init(name, producer), None)
-        self.hear()
+        self.receive_responses()
 
     @rule(name=NAMES, i=CLIENTS, at=PARTITION, version=VERSIONS)
     def add(self, name: str, i: int, at: tuple[str, int], version: int) -> None:
@@ -62,7 +62,7 @@ class TransactionCoordinatorModel(RuleBasedStateMachine):
         if client.producer is not None and client.requested is None:
             token = self.bench.send_add(client.producer, at, name=name, client_version=version)
             client.requested = ("add", token, at)
-            self.hear()
+            self.receive_responses()
 
     @rule(name=NAMES, i=CLIENTS, commit=st.booleans(), version=VERSIONS)
     def end(self, name: str, i: int, version: int, *, commit: bool) -> None:
@@ -71,9 +71,9 @@ class TransactionCoordinatorModel(RuleBasedStateMachine):
         if client.producer is not None and client.requested is None:
             token = self.bench.send_end(client.producer, commit=commit, name=name, client_version=version)
             client.requested = ("end", token, (commit, version))
-            self.hear()
+            self.receive_responses()
 
-    def hear(self) -> None:
+    def receive_responses(self) -> None:
         """Process the responses."""
         for (name, _), client in self.clients.items():
             if client.requested is None or client.requested[1] not in self.bench.replies:
@@ -125,16 +125,16 @@ class TransactionCoordinatorModel(RuleBasedStateMachine):
         self.bench.holding = True
 
     @rule(part=st.floats(0, 1))
-    def let_go(self, part: float) -> None:
+    def advance_high_watermark(self, part: float) -> None:
         uncommitted = len(self.bench.log) - self.bench.high_watermark
         self.bench.holding = part < 1
-        self.bench.let_go(self.bench.high_watermark + round(uncommitted * part))
-        self.hear()
+        self.bench.advance_high_watermark(self.bench.high_watermark + round(uncommitted * part))
+        self.receive_responses()
 
     @rule()
     def lose(self) -> None:
         self.bench.lose()
-        self.hear()
+        self.receive_responses()
 
     @rule(fails=st.booleans())
     def fail_appends(self, *, fails: bool) -> None:
@@ -146,12 +146,12 @@ class TransactionCoordinatorModel(RuleBasedStateMachine):
         completion = data.draw(st.sampled_from(self.bench.completions))
         self.marked.add(completion)
         self.bench.complete(completion)
-        self.hear()
+        self.receive_responses()
 
     @rule(milliseconds=st.sampled_from([1, 100, 1_000, TIMEOUT_MS]))
     def time_passes(self, milliseconds: int) -> None:
         self.bench.advance(milliseconds)
-        self.hear()
+        self.receive_responses()
 
     @rule()
     def restart(self) -> None:
@@ -187,7 +187,7 @@ class TransactionCoordinatorModel(RuleBasedStateMachine):
             return
         bench = self.bench
         bench.append_error, bench.holding = None, False
-        bench.let_go()
+        bench.advance_high_watermark()
         for _ in range(10):
             bench.advance(TIMEOUT_MS)
             self.endings_are_decided_once_and_from_committed_records()

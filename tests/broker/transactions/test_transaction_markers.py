@@ -170,12 +170,12 @@ def test_a_partition_that_rejects_a_marker_may_have_the_transaction_open() -> No
         partition = world.partitions[A]
         assert not world.markers.is_open(A, 7, 2)
         partition.open_producers = [(8, 0), (7, 3)]
-        assert not world.markers.is_open(A, 7, 2), "somebody else's, and a later one"
+        assert not world.markers.is_open(A, 7, 2), "another producer's, and a later one"
         partition.open_producers.append((7, 1))
         assert world.markers.is_open(A, 7, 2)
         assert not world.markers.is_open(("absent", 0), 7, 2)
         partition.open_producers.clear()
         partition.error = ErrorCode.KAFKA_STORAGE_ERROR
-        assert world.markers.is_open(A, 7, 2), "nobody knows"
+        assert world.markers.is_open(A, 7, 2), "it is unknown"
 
     run(test)

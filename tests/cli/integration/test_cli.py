@@ -354,7 +354,7 @@ def test_members_of_a_consumer_group_are_described_while_they_reconcile(ottla: O
     assert (old["topics"], old["topic_regex"], old["rack"]) == (["halves"], None, "rack of first")
     assert (new["topics"], new["topic_regex"], new["rack"]) == ([], "halves|none", "rack of second")
     assert (old["by_classic_protocol"], new["by_classic_protocol"]) == (False, False)
-    assert old["partitions"] == ["halves-0", "halves-1"], "nobody told the first member to give one up"
+    assert old["partitions"] == ["halves-0", "halves-1"], "the first member has not revoked one yet"
     assert new["partitions"] == []
     assert old["epoch"] < described["assignment_epoch"]
     assert sorted(old["target"] + new["target"]) == ["halves-0", "halves-1"]
@@ -430,7 +430,7 @@ def test_consume_exits_in_time_when_the_broker_dies_and_the_directory_is_intact(
     ottla("topics", "create", "t", "-p", "2", "-b", servers)
     ottla("produce", "t", "-b", servers, stdin=b"1\n2\n")
     live = ottla("check", data_dir, "--json")
-    assert (live.status, live.json["damaged"]) == (0, False)
+    assert (live.status, live.json["corrupt"]) == (0, False)
     words = ("consume", "t", "-b", servers, "--from-beginning", "--timeout", "5000ms")
 
     def start(*command: str) -> subprocess.Popen[bytes]:
@@ -452,7 +452,7 @@ def test_consume_exits_in_time_when_the_broker_dies_and_the_directory_is_intact(
     forever.communicate(timeout=10)  # far less than the request timeout of 30 s
 
     after_kill = ottla("check", data_dir, "--json")
-    assert (after_kill.status, after_kill.json["damaged"]) == (0, False)
+    assert (after_kill.status, after_kill.json["corrupt"]) == (0, False)
     assert {finding["severity"] for finding in after_kill.json["findings"]} == {"note"}
     mortal.start()
     assert ottla("consume", "t", "-b", servers, "--from-beginning", "-n", "2").status == 0
@@ -524,7 +524,7 @@ def test_dump_and_check_report_contents_and_positions(ottla: Ottla, tmp_path: Pa
     assert checked.status == 1
     assert str(segment).encode() in checked.out
     assert b"at byte 0" in checked.out
-    assert b"DAMAGED" in checked.out
+    assert b"CORRUPT" in checked.out
 
 
 def test_a_subprocess_reads_its_settings_from_the_environment(ottla: Ottla, at: EmbeddedBroker) -> None:

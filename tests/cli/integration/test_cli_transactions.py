@@ -53,7 +53,7 @@ def test_an_open_transaction_is_shown_and_can_be_fenced(ottla: Ottla, wire: Wire
 
 def test_a_transaction_that_hangs_is_found_and_aborted(ottla: Ottla, wire: Wire) -> None:
     producer = TransactionalProducer(wire, "lost").init()
-    assert producer.produce("t", b"v", version=11) is ErrorCode.NONE, "the coordinator is not told"
+    assert producer.produce("t", b"v", version=11) is ErrorCode.NONE, "the coordinator is not notified"
     (hanging,) = ottla("transactions", "find-hanging", "-t", "t", "--older-than", "0", "--json").json
     assert (hanging["producer_id"], hanging["transaction_start_offset"]) == (producer.producer_id, 0)
     assert ottla("transactions", "find-hanging", "--json").json == [], "it is young"

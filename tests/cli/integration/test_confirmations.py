@@ -74,7 +74,7 @@ def test_no_transaction_is_aborted_without_consent(line: str, ottla: Ottla) -> N
         check(ottla, f"transactions {line}", "pending-0: the records of")
 
 
-def test_records_that_arrive_during_the_question_stay(
+def test_records_that_arrive_during_the_prompt_stay(
     node: EmbeddedBroker, ottla: Ottla, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def agree_slowly(*_: Any) -> None:

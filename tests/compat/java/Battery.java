@@ -53,7 +53,7 @@ public final class Battery {
             report("groups", Battery::groups);
             report("records are deleted", Battery::deleteRecords);
             report("cluster", Battery::cluster);
-            report("refused producers", Battery::refused);
+            report("rejected producers", Battery::rejectedProducers);
         }
         System.exit(0);
     }
@@ -378,7 +378,7 @@ public final class Battery {
             () -> admin.describeAcls(org.apache.kafka.common.acl.AclBindingFilter.ANY).values().get());
     }
 
-    static void refused() throws Exception {
+    static void rejectedProducers() throws Exception {
         String topic = name("small");
         admin.createTopics(List.of(new NewTopic(topic, 1, (short) 1).configs(Map.of("max.message.bytes", "1000", "cleanup.policy", "compact")))).all().get();
         try (Producer<String, String> producer = producer()) {

@@ -153,8 +153,8 @@ public final class Transactions {
                     done += records.count();
                 }
             }
-            long behind = consumer.committed(consumer.assignment()).values().stream().mapToLong(OffsetAndMetadata::offset).sum();
-            Battery.expect(200L, behind);
+            long committedSum = consumer.committed(consumer.assignment()).values().stream().mapToLong(OffsetAndMetadata::offset).sum();
+            Battery.expect(200L, committedSum);
         }
         List<String> seen = readAll(target, 1, "read_committed");
         Battery.expect(200, seen.size());
@@ -196,7 +196,7 @@ public final class Transactions {
             producer.sendOffsetsToTransaction(Map.of(partition, new OffsetAndMetadata(3)), new ConsumerGroupMetadata(group));
             try {
                 consumer.committed(Set.of(partition), Duration.ofSeconds(1));
-                throw new AssertionError("an offset that is not decided was told");
+                throw new AssertionError("an offset that is not decided was returned");
             } catch (TimeoutException expected) {
                 // expected
             }
@@ -247,7 +247,7 @@ public final class Transactions {
         committed.forEach(number -> Battery.expect(number + ": " + SIZE, number + ": " + seen.get(number)));
         aborted.forEach(number -> Battery.expect(number + ": null", number + ": " + seen.get(number)));
         unknown.forEach(number -> Battery.expect(true, seen.get(number) == null || seen.get(number) == SIZE));
-        if (unknown.size() > 6) throw new AssertionError(unknown.size() + " transactions of which nobody knows");
+        if (unknown.size() > 6) throw new AssertionError(unknown.size() + " unknown transactions");
     }
 
     private Transactions() {}

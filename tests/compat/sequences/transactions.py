@@ -256,7 +256,7 @@ class Draws:
                 at = (arguments["producer"], arguments["epoch"], arguments["partition"])
                 self._sequences[at] = arguments["sequence"] + arguments["count"]
 
-    def _somebody(self, who: int) -> dict[str, int]:
+    def _producer_fields(self, who: int) -> dict[str, int]:
         producer, epoch = self._owners.get(who, (-1, -1))
         luck = self._random.random()
         if luck < 0.08:
@@ -273,8 +273,8 @@ class Draws:
     def _init(self, who: int) -> dict[str, Any]:
         version = self._version(ApiKey.INIT_PRODUCER_ID, 0, 1, 2, 3, 4, 5)
         goes_on = version >= 3 and self._random.random() < 0.45
-        somebody = self._somebody(who) if goes_on else {"producer": -1, "epoch": -1}
-        return {"who": who if self._random.random() < 0.85 else None, "version": version, **somebody}
+        producer_fields = self._producer_fields(who) if goes_on else {"producer": -1, "epoch": -1}
+        return {"who": who if self._random.random() < 0.85 else None, "version": version, **producer_fields}
 
     def _add(self, who: int) -> dict[str, Any]:
         return {
@@ -282,11 +282,11 @@ class Draws:
             "partitions": self._random.choice(((0,), (1,), (0, 1))),
             "version": self._version(ApiKey.ADD_PARTITIONS_TO_TXN),
             "verify_only": self._random.random() < 0.3,
-            **self._somebody(who),
+            **self._producer_fields(who),
         }
 
     def _add_offsets(self, who: int) -> dict[str, Any]:
-        return {"who": who, "version": self._version(ApiKey.ADD_OFFSETS_TO_TXN), **self._somebody(who)}
+        return {"who": who, "version": self._version(ApiKey.ADD_OFFSETS_TO_TXN), **self._producer_fields(who)}
 
     def _commit(self, who: int) -> dict[str, Any]:
         return {
@@ -294,26 +294,26 @@ class Draws:
             "version": self._version(ApiKey.TXN_OFFSET_COMMIT, 0, 1, 2, 3, 4, 5),  # the versions of Kafka 4.3
             "partition": self._random.randrange(2),
             "offset": self._random.randrange(100),
-            **self._somebody(who),
+            **self._producer_fields(who),
         }
 
     def _end(self, who: int) -> dict[str, Any]:
         version = self._version(ApiKey.END_TXN, 0, 1, 2, 3, 4, 5, 5, 5)
-        return {"who": who, "version": version, "committed": self._random.random() < 0.5, **self._somebody(who)}
+        return {"who": who, "version": version, "committed": self._random.random() < 0.5, **self._producer_fields(who)}
 
     def _produce(self, who: int) -> dict[str, Any]:
         random = self._random
-        somebody = self._somebody(who)
+        producer_fields = self._producer_fields(who)
         partition, count = random.randrange(2), random.choice((1, 1, 2, 5))
-        sequence = self._sequences.get((somebody["producer"], somebody["epoch"], partition), 0)
+        sequence = self._sequences.get((producer_fields["producer"], producer_fields["epoch"], partition), 0)
         luck = random.random()
         if luck < 0.15:
             sequence = max(0, sequence + random.choice((-1, -2, 1, 3, 100)))
         elif luck < 0.17:
             sequence = SEQUENCE_MAX
         transactional = random.random() < 0.85
-        if somebody["producer"] < 0 or somebody["epoch"] < 0:
-            somebody, sequence, transactional = {"producer": -1, "epoch": -1}, -1, False
+        if producer_fields["producer"] < 0 or producer_fields["epoch"] < 0:
+            producer_fields, sequence, transactional = {"producer": -1, "epoch": -1}, -1, False
         return {
             "who": who if transactional or random.random() < 0.3 else None,
             "version": self._version(ApiKey.PRODUCE, 7, 9, 11, 12, 12, 13),
@@ -321,7 +321,7 @@ class Draws:
             "sequence": min(sequence, SEQUENCE_MAX),
             "count": count,
             "transactional": transactional,
-            **somebody,
+            **producer_fields,
         }
 
     def _read(self, _: int) -> dict[str, Any]:

@@ -59,7 +59,7 @@ def test_syslog(servers: str, tmp_path: Path) -> None:
             with socket.socket() as probe:
                 return probe.connect_ex(("127.0.0.1", port)) == 0
 
-        wait_until(is_listening, "nobody listens")
+        wait_until(is_listening, "the port is not open")
         with socket.create_connection(("127.0.0.1", port)) as tcp, socket.socket(type=socket.SOCK_DGRAM) as udp:
             tcp.sendall(b"<165>1 2026-12-20T12:00:01Z web app - - - by tcp\n")
             udp.sendto(b"<34>Dec 20 12:00:01 web su: by udp", ("127.0.0.1", port))
@@ -84,7 +84,7 @@ def test_http_push_responds_after_the_write(servers: str, tmp_path: Path) -> Non
             return 0
 
     with alone(servers, tmp_path, config_file(tmp_path, push=settings)) as worker:
-        wait_until(lambda: post("wrong") == 401, "nobody listens")
+        wait_until(lambda: post("wrong") == 401, "the port is not open")
         assert post("secret") == 204
         assert worker.rest.request("GET", "/connectors/push/config")[2]["token"] == "[hidden]"
     assert read_json_values(servers, "pushed", 2) == [{"id": 1}, {"id": 2}]

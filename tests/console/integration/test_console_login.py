@@ -182,13 +182,13 @@ def send(browser: httpx.Client, path: str, form: dict[str, str] | None = None) -
 
 def test_no_page_is_served_without_a_session(site: Site) -> None:
     modules = (cluster, connectors, groups, messages, schemas, security, sql, streams, topics)
-    with site.browser() as stranger:
-        stranger.cookies.set(f"__Host-ottla-session-{httpx.URL(site.url).port}", "guessed")
+    with site.browser() as unknown_member:
+        unknown_member.cookies.set(f"__Host-ottla-session-{httpx.URL(site.url).port}", "guessed")
         for method, path in (route.split() for module in modules for route in module.ROUTES):
-            response = stranger.request(method, re.sub(r"\{\w+\}", "0", path), headers=FORM)
+            response = unknown_member.request(method, re.sub(r"\{\w+\}", "0", path), headers=FORM)
             assert (response.status_code, response.content) == (401, b""), path
-        assert stranger.get("/topics?q=a").headers["location"] == "/login?next=%2Ftopics%3Fq%3Da"
-        assert "127.0.0.1:" not in stranger.get("/login").text
+        assert unknown_member.get("/topics?q=a").headers["location"] == "/login?next=%2Ftopics%3Fq%3Da"
+        assert "127.0.0.1:" not in unknown_member.get("/login").text
 
 
 def test_the_cookie_is_protected_and_ends_at_logout(site: Site) -> None:

@@ -2,7 +2,7 @@
 
 `python -m tests.golden.authorization.scenario HOST:PORT` records the responses of an Apache Kafka that runs with
 `SETTINGS`. Each principal has a topic, a group and a transactional id prefixed with its name, and ACLs of its kind for
-them. The additional argument `refusals` records the authorization errors instead, also on a fresh Kafka.
+them. The additional argument `rejections` records the authorization errors instead, also on a fresh Kafka.
 """
 
 from __future__ import annotations

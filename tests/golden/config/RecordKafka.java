@@ -26,16 +26,16 @@ public class RecordKafka {
     static String described(String kind, ConfigDef definition, Map<String, String> modes) throws Exception {
         List<String> lines = new ArrayList<>();
         for (ConfigDef.ConfigKey key : new TreeMap<>(definition.configKeys()).values()) {
-            Map<String, Object> told = new LinkedHashMap<>();
-            told.put("type", key.type.name());
+            Map<String, Object> described = new LinkedHashMap<>();
+            described.put("type", key.type.name());
             Object value = key.hasDefault() ? key.defaultValue : null;
-            told.put("default", value == null ? null : ConfigDef.convertToString(value, key.type));
-            told.put("accepts", key.validator == null ? "" : key.validator.toString());
-            told.put("importance", key.importance.name().toLowerCase(Locale.ROOT));
-            told.put("internal", key.internalConfig);
-            if (modes != null) told.put("update", modes.getOrDefault(key.name, "read-only"));
+            described.put("default", value == null ? null : ConfigDef.convertToString(value, key.type));
+            described.put("accepts", key.validator == null ? "" : key.validator.toString());
+            described.put("importance", key.importance.name().toLowerCase(Locale.ROOT));
+            described.put("internal", key.internalConfig);
+            if (modes != null) described.put("update", modes.getOrDefault(key.name, "read-only"));
             List<String> parts = new ArrayList<>();
-            for (Map.Entry<String, Object> part : told.entrySet()) {
+            for (Map.Entry<String, Object> part : described.entrySet()) {
                 parts.add(JSON.writeValueAsString(part.getKey()) + ": " + JSON.writeValueAsString(part.getValue()));
             }
             lines.add(" " + JSON.writeValueAsString(key.name) + ": {" + String.join(", ", parts) + "}");

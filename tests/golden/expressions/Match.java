@@ -6,7 +6,7 @@ import java.io.PrintStream;
 import java.nio.charset.StandardCharsets;
 import java.util.Base64;
 
-/** Reads texts, then expressions, as Base64 lines. Prints 1 or 0 for each text and expression, or "refused". */
+/** Reads texts, then expressions, as Base64 lines. Prints 1 or 0 for each text and expression, or "rejected". */
 public class Match {
   public static void main(String[] arguments) throws Exception {
     var in = new BufferedReader(new InputStreamReader(System.in, StandardCharsets.US_ASCII));
@@ -19,8 +19,8 @@ public class Match {
         var results = new StringBuilder();
         for (String text : texts) results.append(pattern.matcher(text).matches() ? '1' : '0');
         out.println(results);
-      } catch (PatternSyntaxException refused) {
-        out.println("refused");
+      } catch (PatternSyntaxException rejected) {
+        out.println("rejected");
       }
     }
     out.flush();

@@ -24,7 +24,7 @@ def main(jar: str) -> None:
     said = subprocess.run(command, input="\n".join(lines) + "\n", capture_output=True, text=True, check=True).stdout
     for expression, result in zip(expressions, said.splitlines(), strict=True):
         found = [text for text, mark in zip(texts, result, strict=False) if mark == "1"]
-        table["matches"][expression] = None if result == "refused" else found
+        table["matches"][expression] = None if result == "rejected" else found
     rows = ",\n".join(f"  {json.dumps(key)}: {json.dumps(value)}" for key, value in table["matches"].items())
     TABLE.write_text(f'{{\n "texts": {json.dumps(texts)},\n "matches": {{\n{rows}\n }}\n}}\n')
 

@@ -204,7 +204,7 @@ class Session:
 
 
 @probe()
-def session_life(lab: Lab) -> Observation:
+def session_lifecycle(lab: Lab) -> Observation:
     topic = filled(lab, "session", partitions=3)
     with lab.connect() as connection:
         session = Session(lab, connection)

@@ -186,7 +186,7 @@ def first_join(lab: Lab, kind: str) -> Observation:
 
 
 @probe()
-def life_of_a_group(lab: Lab) -> Observation:
+def lifecycle_of_a_group(lab: Lab) -> Observation:
     """Two members join and leave. Records every response."""
     group = lab.name("life")
     one, two = Member(lab, group, client_id="one"), Member(lab, group, client_id="two")
@@ -270,14 +270,14 @@ def leave(lab: Lab, version: int) -> Observation:
         request = LeaveGroupRequest(group_id=group, member_id=single, members=members)
         return lab.request(ApiKey.LEAVE_GROUP, request, version=version)
 
-    stranger = MemberIdentity(member_id="nobody")
-    results = {"stranger": send(stranger), "unknown group": send(stranger, group=lab.name("no-group"))}
+    unknown_member = MemberIdentity(member_id="nobody")
+    results = {"stranger": send(unknown_member), "unknown group": send(unknown_member, group=lab.name("no-group"))}
     if version >= 3:
         results |= {
             "no members": send(),
             "unknown instance": send(MemberIdentity(group_instance_id="nobody")),
             "wrong instance": send(MemberIdentity(member_id=member.member_id, group_instance_id="nobody")),
-            "two": send(stranger, MemberIdentity(member_id=member.member_id)),
+            "two": send(unknown_member, MemberIdentity(member_id=member.member_id)),
         }
     else:
         results |= {"member": send(MemberIdentity(member_id=member.member_id))}

@@ -134,7 +134,7 @@ def requests_without_sense(lab: Lab) -> Observation:
 
 
 @probe()
-def life_of_a_group(lab: Lab) -> Observation:
+def lifecycle_of_a_group(lab: Lab) -> Observation:
     group = Group(lab, "life")
     responses = {"join": group.enter("a")}
     group.wait_for_states()

@@ -118,14 +118,14 @@ def requests_without_content(lab: Lab) -> Observation:
         "delete": states.delete(),
         "summary": states.summary(),
     }
-    nobody = {
+    missing = {
         "initialize": states.initialize(0, group_id=""),
         "read": states.read(0, group_id=""),
         "write": states.write(0, group_id=""),
         "delete": states.delete(0, group_id=""),
         "summary": states.summary(0, group_id=""),
     }
-    return {"empty": empty, "nobody": nobody}
+    return {"empty": empty, "nobody": missing}
 
 
 @probe()
@@ -152,7 +152,7 @@ def partitions_that_do_not_exist(lab: Lab) -> Observation:
 
 
 @probe()
-def life_of_a_state(lab: Lab) -> Observation:
+def lifecycle_of_a_state(lab: Lab) -> Observation:
     states = States(lab, "life")
     return {
         "read before": states.read(0),

@@ -175,7 +175,7 @@ def accepted(call: Callable[..., httpx.Response], *request: Any, **options: Any)
 @pytest.mark.parametrize("service", ["registry", "connect"])
 def test_every_route_needs_a_login_and_has_a_rule(stack: Stack, service: str) -> None:
     rules, rest = (registry_rules, registry_rest) if service == "registry" else (connect_rules, connect_rest)
-    url, nobody = getattr(stack, service), stack.user(f"nobody-{service}")
+    url, unprivileged = getattr(stack, service), stack.user(f"nobody-{service}")
     body = {"name": "x", "config": {}, "connector.class": "FileStreamSink", **SCHEMA}
     routes = [(method, path) for path, methods in rest.route_table(Mock()).items() for method in methods]
     assert set(routes) == set(rules.NEEDS)
@@ -186,7 +186,7 @@ def test_every_route_needs_a_login_and_has_a_rule(stack: Stack, service: str) ->
         for variant in (path, *[f"/contexts/.eu{path}"] * in_context):
             assert CLIENT.request(method, url + variant).status_code == 401
             sent = {"name": "x", "config": {}} if (method, path) == ("POST", "/connectors") else {**body, "config": ""}
-            response = nobody(method, variant + "?forward=false", sent, url=url)
+            response = unprivileged(method, variant + "?forward=false", sent, url=url)
             if rules.NEEDS[method, route] is rules.Need.LOGIN:
                 assert method == "GET" or path == "/"
                 assert response.status_code in (200, 404), (method, variant)

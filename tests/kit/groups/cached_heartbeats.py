@@ -51,18 +51,18 @@ class CachedHeartbeats:
         for key in list(self._responses):
             self._withdraw(key)
 
-    def hear(self) -> None:
+    def report_heartbeats(self) -> None:
         for cached in self._responses.values():
-            self._tell(cached)
+            self._report(cached)
 
     def check(self) -> None:
         for key, cached in self._responses.items():
             assert cached.is_right(), f"{key} is still cached"
 
     def _withdraw(self, key: Key) -> None:
-        self._tell(self._responses.pop(key))
+        self._report(self._responses.pop(key))
 
-    def _tell(self, cached: _CachedResponse) -> None:
+    def _report(self, cached: _CachedResponse) -> None:
         if cached.heard_ms is not None:
             self._machine.on_heard(cached.group_id, cached.member_id, cached.heard_ms)
             cached.heard_ms = None

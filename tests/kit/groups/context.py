@@ -110,7 +110,7 @@ class GroupContext:
         self._move_to(self.now_ms + ms)
 
     def tick(self) -> None:
-        self.cached.hear()
+        self.cached.report_heartbeats()
         self._take(self.shard.on_tick(self.now))
 
     def _move_to(self, now_ms: int) -> None:

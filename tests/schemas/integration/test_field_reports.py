@@ -124,7 +124,7 @@ def test_a_sink_does_not_round_a_json_number() -> None:
         convert({"n": 2**53 + 1})
 
 
-def test_conditional_fields_beside_all_of_have_columns() -> None:
+def test_conditional_fields_next_to_all_of_have_columns() -> None:
     def when(kind: str, field: str) -> dict[str, Any]:
         then = {"properties": {"kind": {"const": kind}, field: {"type": "string"}}}
         return {"if": {"properties": {"kind": {"const": kind}}}, "then": then}

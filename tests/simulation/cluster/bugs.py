@@ -76,7 +76,7 @@ def skipped_sync(_: World) -> None:
     before(Node, "start", lambda node: node.disk.fail("sync", path_suffix=".log", times=1 << 30, errno=None))
 
 
-def forgotten_epoch_check(_: World) -> None:
+def no_epoch_check(_: World) -> None:
     """Skip the controller's broker epoch check, so it assumes that a restarted broker has lost no data."""
     _replace(PartitionControl, "on_broker_restarted", lambda restarted, *a, **_: restarted(*a, was_clean=True))
 
@@ -147,8 +147,8 @@ def kept_grants(world: World) -> None:
     _replace(HeartbeatCache, "withdraw_groups", lambda *_: None)
 
 
-def no_question(_: World) -> None:
-    """A diskless leader acknowledges what it has stored, without asking for its fence."""
+def no_fence_check(_: World) -> None:
+    """A diskless leader acknowledges what it has stored, without checking its fence."""
 
     async def is_fenced_after(_: WriteAheadLog, store: Any) -> bool:
         await store()
@@ -157,8 +157,8 @@ def no_question(_: World) -> None:
     WriteAheadLog._is_fenced_after = is_fenced_after
 
 
-def question_beside_put(_: World) -> None:
-    """A diskless leader asks for its fence concurrently with the PUT."""
+def fence_check_during_put(_: World) -> None:
+    """A diskless leader checks its fence concurrently with the PUT."""
 
     async def is_fenced_after(log: WriteAheadLog, store: Any) -> bool:
         async with trio.open_nursery() as nursery:

@@ -43,9 +43,9 @@ def before(owner: type, name: str, listen: Callable[..., None]) -> None:
 
 
 class Checks:
-    def __init__(self, fail: Callable[[BaseException], None], tell: Callable[..., None] | None) -> None:
-        """Install the checks. `tell` is called with each committed metadata record."""
-        self._tell = tell
+    def __init__(self, fail: Callable[[BaseException], None], trace: Callable[..., None] | None) -> None:
+        """Install the checks. `trace` is called with each committed metadata record."""
+        self._trace = trace
         self.committed: dict[tuple[str, int], dict[int, Entry]] = defaultdict(dict)
         """By topic and partition, by offset."""
         self.deleted_below: dict[tuple[str, int], int] = {}
@@ -75,11 +75,11 @@ class Checks:
     def _on_metadata(self, batches: Sequence[CommittedBatch]) -> None:
         for batch in batches:
             entry = batch.epoch, batch.records
-            if self._tell is not None and batch.base_offset not in self._metadata:
+            if self._trace is not None and batch.base_offset not in self._metadata:
                 for record in map(decode_record, batch.records):
                     given = [(each.name, getattr(record, each.name), each.default) for each in fields(record)]
                     shown = [f"{name}={value}" for name, value, default in given if value != default]
-                    self._tell("committed", type(record).__name__, " ".join(shown)[:200])
+                    self._trace("committed", type(record).__name__, " ".join(shown)[:200])
             for offset in range(batch.base_offset, batch.last_offset + 1):
                 agrees = self._metadata.setdefault(offset, entry) == entry
                 self.expect(agrees, f"committed logs differ: {current().host} has other metadata at {offset}")

@@ -113,7 +113,7 @@ class Client:
                     code = getattr(response, "error_code", ErrorCode.NONE)
                     if code is ErrorCode.NONE or code in accepted:
                         return response
-                    self.world.tell("refused", self.name, api.name, target, code.name)
+                    self.world.trace("rejected", self.name, api.name, target, code.name)
                     if self.transactional_id and code in ENDS_A_TRANSACTION:
                         raise TransactionEnded
                     gaps += (is_gap := code is ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER)

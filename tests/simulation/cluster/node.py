@@ -65,7 +65,7 @@ class Node:
 
     def start(self) -> None:
         if self.process is None and not self.is_held:
-            self.world.tell("start", self.host)
+            self.world.trace("start", self.host)
             while self._repair:
                 self._repair.pop()()
             self.process = ServerProcess(self)
@@ -78,7 +78,7 @@ class Node:
         if process is None:
             return
         self.loses_power |= self.drops_pages and self.disk.is_down
-        world.tell("power failure" if self.loses_power else "end", self.host)
+        world.trace("power failure" if self.loses_power else "end", self.host)
         process.is_dead = True
         process.drop_plane()
         world.loop.processes.remove(process)
@@ -114,7 +114,7 @@ class ServerProcess(Process):
                 self.node.is_held = True
             elif not (self.node.may_fail and _is_of_the_disk(error) and explain(error)):
                 self.node.world.fail(server.unwrap_error(error))
-            self.node.world.tell("failed", self.host, repr(server.unwrap_error(error)))
+            self.node.world.trace("failed", self.host, repr(server.unwrap_error(error)))
         if not self.is_dead:
             self.node.drops_pages = False
             self.node.kill()

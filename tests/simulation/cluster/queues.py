@@ -108,7 +108,7 @@ class QueueWorld(World):
                 await trio.sleep(self.random.uniform(0.3, 1.5))
                 await self._inject_faults(producers, self._draw_faults())
             self.is_written = True
-            self.tell("written")
+            self.trace("written")
         await Client(self, "judge").run(self._judge)
 
     async def _create_queue(self, client: Client) -> None:
@@ -264,7 +264,7 @@ async def work(client: Client, partition: int) -> None:
         sent, decided, epoch = decided, {}, epoch + 1
         if response.error_code or (data is not None and data.error_code):
             code = response.error_code or data.error_code  # type: ignore[union-attr]
-            world.tell("refused", client.name, at, code.name)
+            world.trace("rejected", client.name, at, code.name)
             assert code.retriable, f"{client.name} cannot retry {data}"
             client.evict(at)
             epoch, held = 0, None

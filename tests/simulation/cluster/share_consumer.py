@@ -56,7 +56,7 @@ async def _take_once(client: Client, topic_id: uuid.UUID, partition: int, accept
         response = await client.request(at, ApiKey.SHARE_FETCH, 1, request, accepted=lost)
         data = next((data for topic in response.responses for data in topic.partitions), None)
         if data is not None and data.error_code is not ErrorCode.NONE:
-            client.world.tell("refused", client.name, at, data.error_code.name)
+            client.world.trace("rejected", client.name, at, data.error_code.name)
             assert data.error_code.retriable, f"{client.name} cannot retry {data}"
             client.evict(at)
         return data

@@ -66,13 +66,13 @@ class SimulatedStore:
         random, outcome = self.random, []
         fault = None
         if not self.world.network.is_calm and random.random() < FAULT_SHARE:
-            fault = random.choice(("before", "after", "late", "twice", "damaged"))
+            fault = random.choice(("before", "after", "late", "twice", "corrupted"))
         if fault == "before" or monotonic() < self.down_until_s[current().host]:
             await trio.sleep(0.01)
             raise StoreError(f"cannot {operation} {key}: 503")
 
         def land() -> None:
-            self._corrupts_read = fault == "damaged" and operation == "get"
+            self._corrupts_read = fault == "corrupted" and operation == "get"
             try:
                 if fault == "twice":  # the response is lost, and the store's client repeats the request
                     request()

@@ -103,7 +103,7 @@ class World(logging.Handler):
         self.is_writing, self.is_written, self.is_copied = True, False, False
         self.loop = Loop(self.random, self.fail)
         self.network = Network(self.loop, self._on_delivered)
-        self.checks = Checks(self.fail, self.tell if is_verbose else None)
+        self.checks = Checks(self.fail, self.trace if is_verbose else None)
         self.storage = storage
         self.store = store.SimulatedStore(self, seed) if storage else None
         self.replication_factor = 1 if storage == "diskless" else 3
@@ -155,11 +155,11 @@ class World(logging.Handler):
     def emit(self, record: logging.LogRecord) -> None:
         """Handle a line of a server's log. A traceback is a bug."""
         line = LogFormatter().format(record).partition(" ")[2]
-        self.tell(getattr(PROCESS.get(), "host", ""), line)
+        self.trace(getattr(PROCESS.get(), "host", ""), line)
         self.checks.expect(" traceback=" not in line, line.replace("\\n", "\n"))
         self.checks.expect(" topic=None" not in line, f"a log line does not name its topic: {line}")
 
-    def tell(self, *words: object) -> None:
+    def trace(self, *words: object) -> None:
         if self._is_verbose:
             print(f"{monotonic() - 1000:8.3f}", *words, flush=True)
 
@@ -170,7 +170,7 @@ class World(logging.Handler):
         for node in self.brokers:
             plane = node.process and node.process.plane
             for at in sorted(plane.partitions()) if plane and self._is_verbose else ():
-                self.tell(node.host, at, plane.partition(*at).offsets(), plane.replicas(*at))  # type: ignore[union-attr]
+                self.trace(node.host, at, plane.partition(*at).offsets(), plane.replicas(*at))  # type: ignore[union-attr]
         self._end("".join(traceback.format_exception(error)))
 
     def may_lose_data(self, node: Node) -> bool:
@@ -206,10 +206,10 @@ class World(logging.Handler):
                     copier.start_soon(Client(self, "copier").run, clients.copy)
                 await self._write_during_faults()
                 self.is_written = True
-                self.tell("written")
+                self.trace("written")
             self.is_copied = True
-            self.tell("copied")
-        self.tell("read")
+            self.trace("copied")
+        self.trace("read")
         await Client(self, "judge").run(self._judge)
 
     async def _create_topics(self, client: Client) -> None:
@@ -217,7 +217,7 @@ class World(logging.Handler):
         self.cluster_id = (await client.request(None, ApiKey.METADATA, 9, MetadataRequest(topics=()))).cluster_id
 
     async def _live_through(self, client: Client, condition: str) -> None:
-        self.tell("CONDITION", condition)
+        self.trace("CONDITION", condition)
         is_over = False
         self._deadline(f"no progress under {condition}", lambda: is_over)
         await (CONDITIONS | UNDRAWN_CONDITIONS)[condition](client)
@@ -256,18 +256,18 @@ class World(logging.Handler):
             running = [node for node in self.nodes if node.process is not None]
             if random.random() < 0.2 or not running:
                 operation = random.choice(self.operations)
-                self.tell("FAULT", operation.__name__)
+                self.trace("FAULT", operation.__name__)
                 nursery.start_soon(Client(self, "admin").run, operation)
             else:
                 fault, node, duration_s = random.choice(faults), random.choice(running), random.choice(DURATIONS_S)
-                self.tell("FAULT", fault.__name__, node.host, duration_s)
+                self.trace("FAULT", fault.__name__, node.host, duration_s)
                 fault(self, node, duration_s)
                 if self.conditions.random() < RARE_FAULT_SHARE:
                     fault, node = self.conditions.choice(RARE_FAULTS), self.conditions.choice(self.brokers)
-                    self.tell("FAULT", fault.__name__, node.host, duration_s)
+                    self.trace("FAULT", fault.__name__, node.host, duration_s)
                     fault(self, node, duration_s)
             await trio.sleep(random.choice((0, 0.01, 0.1, 0.5, 1, 2, 3)))
-        self.tell("healing")
+        self.trace("healing")
         self.network.is_calm, self.is_writing = True, False
         self.loop.after(HEALING_S, lambda: self.checks.expect(False, self._stalled()))
 

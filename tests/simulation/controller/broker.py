@@ -43,11 +43,11 @@ class Broker:
         self.is_up = False
         self.stopped_epoch = -1
         """Recorded by a clean shutdown."""
-        self.life = 0
+        self.incarnation = 0
 
     def start(self) -> None:
         self.is_up = True
-        self.life += 1
+        self.incarnation += 1
         self.incarnation_id = self.world.new_id()
         self.previous_epoch, self.stopped_epoch = self.stopped_epoch, -1
         self.epoch = -1
@@ -57,17 +57,17 @@ class Broker:
         self.proposal_due_ms: dict[At, int] = {}
         for replica in self.replicas.values():
             replica.start()
-        self.world.after(1, self.step, self.life)
+        self.world.after(1, self.step, self.incarnation)
 
     def crash(self) -> None:
         self.is_up = False
 
-    def step(self, life: int) -> None:
+    def step(self, incarnation: int) -> None:
         """Run the periodic tasks."""
-        if not self.is_up or life != self.life:
+        if not self.is_up or incarnation != self.incarnation:
             return
         world = self.world
-        world.after(world.random.randint(STEP_MS // 2, STEP_MS), self.step, life)
+        world.after(world.random.randint(STEP_MS // 2, STEP_MS), self.step, incarnation)
         world.fetch_metadata(self)
         if world.now_ms >= self.heartbeat_due_ms:
             self.heartbeat_due_ms = world.now_ms + HEARTBEAT_MS

@@ -69,7 +69,7 @@ class World:
         self.corrupted: set[int] = set()
         """Brokers that crashed and have not rejoined all ISRs since."""
         self.lossy: set[int] = set()
-        """The brokers in `damaged` that lost the tails of their logs."""
+        """The brokers in `corrupted` that lost the tails of their logs."""
         self.cut: set[tuple[int, int]] = set()
         """Blocked (sender, receiver) pairs; 0 is the controller."""
         self.take_over()
@@ -156,7 +156,7 @@ class World:
             respond()
 
     def call_controller(self, broker: Broker, request: Any, on_response: Callable[[Any], None]) -> None:
-        life = broker.life
+        incarnation = broker.incarnation
 
         def arrive() -> None:
             try:
@@ -168,16 +168,18 @@ class World:
             self.decide(result.records, lambda: self.carry((0, broker.node), come_back, result.response))
 
         def come_back(response: Any) -> None:
-            if broker.is_up and broker.life == life:
+            if broker.is_up and broker.incarnation == incarnation:
                 on_response(response)
 
         self.carry((broker.node, 0), arrive)
 
     def fetch_metadata(self, broker: Broker) -> None:
-        image, life = self.image, broker.life
+        image, incarnation = self.image, broker.incarnation
         if image.offset > broker.image.offset:
             way = (0, broker.node)
-            self.carry(way, lambda: broker.on_metadata(image) if broker.is_up and broker.life == life else None)
+            self.carry(
+                way, lambda: broker.on_metadata(image) if broker.is_up and broker.incarnation == incarnation else None
+            )
 
     def administer(self, request: Any) -> None:
         self.decide(self.controller.handle(request, now_ms=self.now_ms, next_offset=len(self.log)).records)
@@ -185,7 +187,7 @@ class World:
     # Messages between brokers and clients.
 
     def send_fetch(self, broker: Broker, leader: Broker, at: At, fetch: Fetch) -> None:
-        life = broker.life
+        incarnation = broker.incarnation
 
         def arrive() -> None:
             fetched = leader.on_fetch(at, fetch)
@@ -193,7 +195,7 @@ class World:
                 self.carry((leader.node, broker.node), come_back, fetched)
 
         def come_back(fetched: Any) -> None:
-            if broker.is_up and broker.life == life and at in broker.replicas:
+            if broker.is_up and broker.incarnation == incarnation and at in broker.replicas:
                 broker.replicas[at].on_fetched(fetched)
 
         self.carry((broker.node, leader.node), arrive)
@@ -216,18 +218,25 @@ class World:
         replica, number = broker.replicas[at], next(self._numbers)
         offset = replica.append(number)
         if offset is not None:
-            self.after(20, self._await, broker, broker.life, at, replica.role, offset, number, 40)
+            self.after(20, self._await, broker, broker.incarnation, at, replica.role, offset, number, 40)
 
-    def _await(self, broker: Broker, life: int, at: At, role: Leader, offset: int, number: int, tries: int) -> None:
+    def _await(
+        self, broker: Broker, incarnation: int, at: At, role: Leader, offset: int, number: int, tries: int
+    ) -> None:
         replica = broker.replicas.get(at)
-        if not broker.is_up or broker.life != life or replica is None or not isinstance(replica.role, Leader):
+        if (
+            not broker.is_up
+            or broker.incarnation != incarnation
+            or replica is None
+            or not isinstance(replica.role, Leader)
+        ):
             return
         if replica.role.leader_epoch != role.leader_epoch or not tries:
             return
         if replica.is_acknowledged(offset):
             self.acknowledged[at][offset] = number
         else:
-            self.after(40, self._await, broker, life, at, role, offset, number, tries - 1)
+            self.after(40, self._await, broker, incarnation, at, role, offset, number, tries - 1)
 
     # Invariants.
 
@@ -239,7 +248,9 @@ class World:
             assert now.leader_epoch >= was.leader_epoch + (now.leader != was.leader), "a leader without an epoch"
         assert now.leader == NO_LEADER or now.leader in now.isr, f"{now} is led by one who is not in sync"
         remembered = (*now.eligible_leader_replicas, *now.last_known_elr)
-        assert now.isr or (self.elr and remembered and now.leader == NO_LEADER), f"{now}: nobody knows who has all"
+        assert now.isr or (self.elr and remembered and now.leader == NO_LEADER), (
+            f"{now}: no replica is known to have all records"
+        )
         assert not set(now.isr) & set(now.eligible_leader_replicas)
         assert {*now.isr, *now.eligible_leader_replicas} <= set(now.replicas)
         assert len(now.directories) == len(now.replicas) == len(set(now.replicas))

@@ -97,7 +97,7 @@ class GroupCoordinator:
         self._create_topics = create_topics
         self._nursery: trio.Nursery | None = None
         self.initialize_states: Callable[[int, StatesInitializing], None] | None = None
-        """Asks the share coordinator to initialize share partition state; None if share groups are not set up."""
+        """Initializes share partition state at the share coordinator; None if share groups are not set up."""
         self.runtime: CoordinatorRuntime[GroupMachine] = CoordinatorRuntime(
             CONSUMER_OFFSETS,
             self._new_machine,
@@ -189,7 +189,7 @@ class GroupCoordinator:
             for partition in self.runtime.partitions():
                 self.runtime.command(partition, lambda machine, _: machine.on_topics_deleted(deleted))
         created = {t.name: topic_id for topic_id, t in after.topics.items() if topic_id not in before.topics}
-        if created and before.topics:  # the first image is not news
+        if created and before.topics:  # the first image is not a change
             for partition in self.runtime.partitions():
                 self.runtime.command(partition, lambda machine, _: machine.share_states.on_topics_created(created))
 

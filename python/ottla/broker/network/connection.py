@@ -32,7 +32,7 @@ UNIDENTIFIED: Final = -3
 """Admission levels of a connection (`DataPlane.admit`). Other values identify principals."""
 
 PERMISSIONS_QUERY: Final = -2
-"""A pseudo API key with which the data plane queries permissions (`DataPlane.permit`; `QUESTION` in Rust)."""
+"""The data plane's pseudo API key for permission queries (`DataPlane.permit`; `AUTHORIZATION_QUERY` in Rust)."""
 SMALL_QUERY_BYTES_MAX: Final = 4096
 """A longer query is decided in the worker thread."""
 

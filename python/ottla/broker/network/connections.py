@@ -185,7 +185,7 @@ class Network:
             if rejected_peer is None:
                 log.error("accept_failed", reason=reason)
             else:
-                log.warning("connection_refused", peer=rejected_peer, limit=reason)
+                log.warning("connection_rejected", peer=rejected_peer, limit=reason)
 
     def _serve_backlog(self) -> None:
         """Start clients' requests in order of arrival, for one time slice."""

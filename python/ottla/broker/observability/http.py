@@ -90,7 +90,7 @@ async def _serve(pages: Mapping[str, Page], security: PortSecurity, hosts: Allow
                     status, text = 401, "the credentials are missing or wrong\n"
                 else:
                     stack.enter_context(peer.serving())
-                    with nullcontext() if security.has_login else peer.evictable():  # leave room for the probes
+                    with nullcontext() if security.has_login else peer.evictable():  # keep capacity for the probes
                         status, text = await _render(method, path, pages)
             except AuthenticationUnavailable as error:
                 status, text = 503, f"{error}\n"

@@ -175,7 +175,7 @@ class Reader:
         self._cache.evict_all(self)
 
     def serve(self, nursery: trio.Nursery) -> None:
-        """Start the downloads that the data plane has asked for."""
+        """Start the downloads that the data plane has requested."""
         offsets, ahead, timestamps = self.remote.take_wants()
         for offset, client_id in offsets:
             self.last_client_id = (client_id or BROKER)[:200]
@@ -305,7 +305,7 @@ class Reader:
     async def _serve_time(self, timestamp: int) -> None:
         try:
             if not await self._attempt(partial(self._search, timestamp)):
-                await trio.sleep(1)  # the caller keeps asking
+                await trio.sleep(1)  # the caller keeps retrying
         finally:
             self._searches.discard(timestamp)
 

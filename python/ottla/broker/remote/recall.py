@@ -106,7 +106,7 @@ class Recall:
 async def report_holdings(
     context: Context, recalls: Callable[[], Iterable[Recall]], send: Callable[[HoldingsRequest], Awaitable[Any]]
 ) -> None:
-    """Tell the controller what this broker holds of the topics that are leaving the bucket, until there are none.
+    """Report this broker's holdings of the topics that are leaving the bucket to the controller, until none is left.
 
     This does not need the store.
     """

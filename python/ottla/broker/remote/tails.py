@@ -49,7 +49,7 @@ ALWAYS_WAITING: Final = (TRANSACTION_STATE, "_schemas")
 OBJECTS_MAX: Final = 500
 """With this many objects, the partitions upload their tails, which bounds the work of a restore."""
 ADOPT_S: Final = 3600.0
-"""How often a broker looks for the objects that other runs have left."""
+"""How often a broker scans for the objects that other runs have left."""
 COMMITS_MAX: Final = 20_000
 """The number of committed offsets that are remembered per partition."""
 _END: Final = 1 << 62

@@ -204,7 +204,7 @@ class Authentication:
 async def expire_tokens(
     controller: ControllerChannel, config: BrokerConfig, image: Callable[[], MetadataImage]
 ) -> None:
-    """Periodically ask the controller to delete expired delegation tokens, if there are any."""
+    """Periodically have the controller delete expired delegation tokens, if there are any."""
     if not config.text("delegation.token.secret.key"):
         return
     while True:

@@ -109,7 +109,9 @@ class LogApi:
                 [
                     DeleteRecordsTopicResult(
                         name=name,
-                        partitions=tuple([await self._deleted_everywhere(name, each, deadline_s) for each in results]),
+                        partitions=tuple(
+                            [await self._deleted_on_all_replicas(name, each, deadline_s) for each in results]
+                        ),
                     )
                     for name, results in deleted.items()
                 ]
@@ -126,7 +128,7 @@ class LogApi:
             with trio.move_on_at(deadline_s), suppress(KafkaError, OSError):
                 await in_thread(partial(self.plane.write_checkpoints, log_dir), limiter=self.disk_threads[log_dir])
 
-    async def _deleted_everywhere(
+    async def _deleted_on_all_replicas(
         self, topic: str, result: DeleteRecordsPartitionResult, deadline_s: float
     ) -> DeleteRecordsPartitionResult:
         """Wait until the followers and the bucket have deleted the records, too."""

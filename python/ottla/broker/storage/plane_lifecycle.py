@@ -66,5 +66,5 @@ async def drain_plane(plane: DataPlane) -> None:
     knows only each producer's last batch. Earlier ones would be out of order, which is fatal for the producer.
     """
     with trio.move_on_after(ACKNOWLEDGING_S):
-        while plane.stop_receiving():  # noqa: ASYNC110  # the data plane wakes nobody for that
+        while plane.stop_receiving():  # noqa: ASYNC110  # the data plane sends no notification
             await trio.sleep(ACKNOWLEDGED_CHECK_S)

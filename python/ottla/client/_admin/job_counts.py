@@ -30,7 +30,7 @@ class JobCounts:
         retrying: Records that have failed, and wait for their next attempt.
         dying: Records that are finished with, except that their dead letters are not written yet.
         dead_letter_error: Why writing those fails, or `""`.
-        discarded: Records that failed for good while the group had no dead-letter topic. A new leader counts from 0.
+        discarded: Records that failed permanently while the group had no dead-letter topic. A new leader counts from 0.
         last_discard_age_ms: The time since the last of those, or `None`.
         oldest_age_ms: The age of the oldest unfinished record, or `None` if there is none.
         is_paused: Whether a partition delivers no new records, because `share.partition.max.record.locks` have been

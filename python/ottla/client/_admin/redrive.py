@@ -35,7 +35,7 @@ LISTED_BYTES_MAX: Final = 16 << 20
 BATCH_BYTES: Final = 16 << 10
 """A worker that takes one job of a compressed batch receives the whole batch."""
 OVERHEAD_BYTES: Final = 100
-"""What a job adds to a queue at most beside its key, value and headers, if it has a batch to itself."""
+"""What a job adds to a queue at most besides its key, value and headers, if it has a batch to itself."""
 FULL: Final = "the queue is full, so redrive again when its workers have caught up"
 
 

@@ -275,7 +275,7 @@ class ConsumerBase(Client):
         self, offsets: Mapping[TopicPartition, OffsetAndMetadata | int] | None
     ) -> dict[TopicPartition, OffsetAndMetadata]:
         _ = self.group_id  # raises if the consumer has no group id
-        self._open_reader.loop = None  # closing must not go back behind this commit
+        self._open_reader.loop = None  # closing must not commit an earlier offset
         if offsets is None:
             return self._open_reader.positions_to_commit(at_least_one=True)
         checked = checked_offsets(offsets)

@@ -73,7 +73,7 @@ class ShareConsumer(DecodingClient, Generic[K, V]):
             client_id: Identifies the client in broker logs and quotas.
             share_acknowledgement_mode: With `"implicit"`, each `poll` accepts the unacknowledged records of the
                 previous one. With `"explicit"`, every record must be acknowledged before the next `poll`.
-            share_acquire_mode: With `"record_limit"`, the consumer acquires only the records that a call asks for.
+            share_acquire_mode: With `"record_limit"`, the consumer acquires only the records that a call requests.
                 With `"batch_optimized"`, it acquires whole batches of about `max_poll_records` and buffers them. That
                 is faster for iteration, but other members cannot have them, and closing costs them a delivery attempt
                 (KIP-1206).
@@ -210,7 +210,7 @@ class ShareConsumer(DecodingClient, Generic[K, V]):
         """Call `handler(record)` for each job, with bounded concurrency, until stopped or cancelled.
 
         A job is accepted when its handler returns. If the handler raises or times out, that is logged, and the job is
-        released for another attempt. The handler may call `reject(record)` to fail a job for good, and
+        released for another attempt. The handler may call `reject(record)` to fail a job permanently, and
         `delivery_count(record)` for the number of the attempt.
 
         Jobs are acquired only for free slots, and their locks are renewed while they run. After `request_stop` or

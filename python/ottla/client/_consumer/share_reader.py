@@ -230,7 +230,7 @@ class ShareReader:
             self.send_soon()
 
     def stall(self, reason: str) -> None:
-        """Give up all records and partitions, until the next `take`."""
+        """Release all records and partitions, until the next `take`."""
         if self._member.is_stalled or not self._membership.topics:
             return
         log.warning("leaving share group %r: %s", self._membership.group_id, reason)
@@ -256,7 +256,7 @@ class ShareReader:
         raise ConnectionLost(f"no lock was renewed within {self._network.request_timeout_ms} ms")
 
     async def flush(self, timeout_s: float) -> bool:
-        """Send the pending acknowledgements now, and return whether all were answered in time."""
+        """Send the pending acknowledgements now, and return whether all were confirmed in time."""
         waiting = []
         for leader in self._leaders.values():
             leader.session.pending_since_s = 0.0
@@ -384,7 +384,7 @@ class ShareReader:
         self._submit(leader, connection, ApiKey.SHARE_FETCH, request, partial(self._on_fetched, leader), wait_ms)
 
     def _acknowledge(self, leader: _Leader, now_s: float) -> None:
-        """Send renewals or acknowledgements in a request of their own, or arrange for that to happen later."""
+        """Send renewals or acknowledgements in a separate request, or arrange for that to happen later."""
         session = leader.session
         is_fetching = session.in_fetch is not None
         if session.in_acknowledge is not None or (is_fetching and not session.epoch):

@@ -1,6 +1,6 @@
 """`ShareConsumer.run`: each of `concurrency` slots acquires one job, handles it, and acknowledges it.
 
-A slot asks for its next job in the step that acknowledges the last, so one request carries both. A slot is a task, or
+A slot requests its next job in the step that acknowledges the last, so one request carries both. A slot is a task, or
 a thread for a blocking handler. The client thread renews the jobs' locks, whatever the handlers do.
 """
 

@@ -1,6 +1,6 @@
 """The search for newer records of a dead letter's key, so that a replay never undoes them.
 
-The target cannot answer this: a deleted row or document leaves no version behind.
+The target cannot determine this: a deleted row or document leaves no version behind.
 """
 
 from __future__ import annotations

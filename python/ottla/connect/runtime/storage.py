@@ -168,7 +168,7 @@ class KafkaStorage(Storage):
         self._producer = await stack.enter_async_context(Producer(self._producer_settings, linger_ms=0))
         await self._consumer.assign(self._partitions)
         ends = await self._ends()
-        while self._is_behind(ends):
+        while self._is_lagging(ends):
             await self._read_some()
 
     async def _ends(self, *, read_committed: bool = True) -> Mapping[TopicPartition, int]:
@@ -176,12 +176,12 @@ class KafkaStorage(Storage):
         found = await self._admin.offsets.list_offsets(requested, read_committed=read_committed)
         return {partition: end.offset for partition, end in found.items()}
 
-    def _is_behind(self, ends: Mapping[TopicPartition, int]) -> bool:
+    def _is_lagging(self, ends: Mapping[TopicPartition, int]) -> bool:
         return any((self._consumer.position(partition) or 0) < end for partition, end in ends.items())
 
     async def catch_up(self, *, past_transactions: bool = False) -> None:
         ends = await self._ends(read_committed=not past_transactions)
-        while self._is_behind(ends):
+        while self._is_lagging(ends):
             await self._polled.wait()
 
     async def follow(self) -> None:

@@ -365,7 +365,7 @@ class ThreadClient:
         try:
             timeout_ms = self._settings.request_timeout_ms
             await self.network.refresh_until_known([topic], auto_create=True, timeout_ms=timeout_ms)
-        except AuthorizationError as error:  # the network is a consumer's, so its message asks for Read
+        except AuthorizationError as error:  # the network is a consumer's, so its message names Read
             raise AuthorizationError(error.code, self.network.denial_of_topic(topic, "WRITE")) from None
         if not (count := self.network.view.partition_count(topic)):
             raise self.network.view.error_of(topic)
@@ -389,7 +389,7 @@ class ThreadClient:
             await self.topics.delete_records(offsets)
 
     async def extend_retention(self, topic: str, configs: Mapping[str, str]) -> None:
-        """Make an existing changelog keep its records for as long as `configs` ask. Raises retriable errors only."""
+        """Make an existing changelog keep its records as long as `configs` require. Raises retriable errors only."""
         wanted = {key: configs[key] for key in ("retention.ms", "min.compaction.lag.ms") if key in configs}
         if not wanted:
             return

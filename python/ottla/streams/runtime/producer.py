@@ -66,7 +66,7 @@ class StreamsProducer:
             self._in_transaction, self._began_ms = True, now_ms()
 
     def _admit_dead_letters(self, topic: str, rows: list[OutputRow]) -> None:
-        """Make room for large dead letters in advance: a rejected one would fail the transaction."""
+        """Raise the size limit for large dead letters in advance: a rejected one would fail the transaction."""
         size_bytes = max((letter_bytes(row[2], row[3], row[5]) for row in rows if row[0] == topic), default=0)
         if size_bytes > self._letter_bytes_max:
             self._bridge.call(admit_dead_letter, self._producer.network, topic, size_bytes)

@@ -57,7 +57,7 @@ class Cache:
         self._budget, self._write = budget, write
         self.listener: FlushListener | None = None
         self.keeps_sources = True
-        """Cleared if nothing can ask which input record caused an entry, so that those records are freed early."""
+        """Cleared if nothing can query which input record caused an entry, so that those records are freed early."""
         self.entries: dict[CacheKey, Entry] = {}
         """In the order of their last updates."""
         self._by_key: dict[bytes, list[CacheKey]] | None = None

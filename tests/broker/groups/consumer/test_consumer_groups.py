@@ -204,7 +204,7 @@ def test_new_topics_and_partitions_start_a_rebalance() -> None:
     assert (a.epoch, a.owned) == (4, {"later": (0, 1)})
     group.set_topics({"later": 2, "unrelated": 6})
     a.poll()
-    assert a.epoch == 4, "nobody here subscribes to it"
+    assert a.epoch == 4, "no member subscribes to it"
     group.set_topics({"unrelated": 6})
     a.poll()
     assert (a.epoch, a.owned) == (4, {}), "first it lets go of what is gone"

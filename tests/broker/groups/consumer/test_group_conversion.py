@@ -275,7 +275,7 @@ def test_a_lost_upgrade_and_a_lost_downgrade_change_nothing() -> None:
     assert group.heartbeat(a, generation_id) is ErrorCode.REBALANCE_IN_PROGRESS
     for _ in range(10):
         group.advance(10_000)
-    assert group.list() == {GROUP: "Empty"}, "everybody has a session"
+    assert group.list() == {GROUP: "Empty"}, "every member has a session"
 
 
 def test_a_member_keeps_its_session_deadline_through_a_conversion() -> None:

@@ -137,8 +137,8 @@ def test_a_commit_with_another_member_epoch_is_rejected(port: int) -> None:
         Consumer(other, "epochs")
         responses = {commit(each, "epochs", 20, **who) for each in (wire, fresh)}
         assert len(responses) == 1
-        stranger = {"member_id": "stranger", "generation_id": consumer.epoch}
-        assert commit(wire, "epochs", 21, **stranger) is ErrorCode.UNKNOWN_MEMBER_ID
+        unknown_member = {"member_id": "stranger", "generation_id": consumer.epoch}
+        assert commit(wire, "epochs", 21, **unknown_member) is ErrorCode.UNKNOWN_MEMBER_ID
 
 
 def test_a_deleted_group_starts_from_scratch(port: int) -> None:

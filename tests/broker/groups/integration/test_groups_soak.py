@@ -158,4 +158,4 @@ def test_groups_survive_any_number_of_kills(tmp_path: Path, fresh_seed: int) -> 
         assert kills > 0
         for member in members:
             assert member.acknowledged > 10
-            assert member.joins == 1, "nobody has to rejoin because of a crash"
+            assert member.joins == 1, "no member has to rejoin because of a crash"

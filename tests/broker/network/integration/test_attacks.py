@@ -111,7 +111,7 @@ def test_a_batch_of_invalid_records_gets_a_bounded_response(victim: BrokerProces
     assert innocent.worst_s < WORST_S
 
 
-def wait_until_said(victim: BrokerProcess, *words: str) -> None:
+def wait_until_logged(victim: BrokerProcess, *words: str) -> None:
     """Wait for a log line. The broker logs a disconnect after the client has seen it."""
     deadline = time.monotonic() + 10
     while not any(word in victim.output_path.read_text() for word in words):
@@ -148,7 +148,7 @@ def test_requests_with_a_million_items_close_the_connection(victim: BrokerProces
         assert reply(sock) is None
     assert innocent.worst_s < WORST_S
     assert innocent.grown_bytes < 128 * MIB
-    wait_until_said(victim, "above 100000")
+    wait_until_logged(victim, "above 100000")
 
 
 MANY = range(45_000)
@@ -300,7 +300,7 @@ def test_clients_that_never_read_are_eventually_disconnected(victim: BrokerProce
         wait_for_descriptors(victim, before + 5)
     assert innocent.worst_s < WORST_S
     assert innocent.grown_bytes < 48 * MIB
-    wait_until_said(victim, 'reason="idle"', "reason=idle")
+    wait_until_logged(victim, 'reason="idle"', "reason=idle")
 
 
 def test_large_frames_that_arrive_byte_by_byte(victim: BrokerProcess) -> None:

@@ -206,4 +206,4 @@ def test_idle_connections_are_cheap_harmless_and_eventually_closed(tmp_path: Pat
         assert [max(regular.waits_s) < WORST_S for regular in regulars] == [True] * len(regulars)
         said = broker.output_path.read_text()
         assert "Traceback" not in said
-        assert "connection_refused" not in said
+        assert "connection_rejected" not in said

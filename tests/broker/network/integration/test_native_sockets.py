@@ -274,7 +274,7 @@ def test_a_half_closed_client_gets_its_pending_response(lab: NativeLab) -> None:
     lab.client.shutdown(socket.SHUT_WR)
     assert lab.wait()
     assert lab.poll() == (False, [])
-    assert not lab.wait(0.02), "and is not looked at again and again"
+    assert not lab.wait(0.02), "and is not polled repeatedly"
     lab.plane.reply(lab.session_id, request_id, b"result")
     assert lab.poll() == (True, [])
     assert lab.client.recv(100) == b"\0\0\0\6result"

@@ -79,7 +79,7 @@ def test_old_controllers_do_not_take_the_restored_one_back(tmp_path: Path) -> No
         restore(settings["ottla.remote.storage.url"], first.data_dir)
         first.settings[VOTERS] = first.settings[VOTERS].partition(",")[0]
         first.start()
-        for node in others:  # as dedicated controllers, which never look at the bucket
+        for node in others:  # as dedicated controllers, which never read the bucket
             listener = node.settings["listeners"].partition(",")[2]
             node.settings |= {"process.roles": "controller", "listeners": listener}
             state = node.data_dir / METADATA_PARTITION / "quorum-state"  # as after many elections

@@ -22,12 +22,12 @@ LOSSY_DISK = r"""
 #include <sys/syscall.h>
 #include <unistd.h>
 
-/* The first sync of the file that FORGETS names empties it, and fails. */
+/* The first sync of the file that LOST_FILE names empties it, and fails. */
 int fdatasync(int descriptor) {
     static int has_failed;
     char link[64], path[4096] = {0};
     snprintf(link, sizeof link, "/proc/self/fd/%d", descriptor);
-    int is_named = readlink(link, path, sizeof path - 1) > 0 && strstr(path, getenv("FORGETS"));
+    int is_named = readlink(link, path, sizeof path - 1) > 0 && strstr(path, getenv("LOST_FILE"));
     if (!is_named || has_failed++ || truncate(path, 0)) return syscall(SYS_fdatasync, descriptor);
     errno = EIO;
     return -1;
@@ -38,7 +38,7 @@ int fdatasync(int descriptor) {
 @pytest.mark.slow
 def test_a_leader_that_lost_a_segment_fetches_it_again(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     preload(LOSSY_DISK, tmp_path, monkeypatch)
-    monkeypatch.setenv("FORGETS", f"node-1/t-0/{0:020}.log")
+    monkeypatch.setenv("LOST_FILE", f"node-1/t-0/{0:020}.log")
     values = [bytes([number]) * 100_000 for number in range(11)]
     with LocalCluster(tmp_path, brokers=3, settings=PATIENT) as cluster:
         wait_formed(cluster)

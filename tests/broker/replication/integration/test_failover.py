@@ -107,7 +107,7 @@ def test_nothing_acknowledged_is_lost_when_a_follower_a_leader_and_the_controlle
             for killed in (follower, leader, controller):
                 before = len(load.acked)
                 with trio.fail_after(60):
-                    while len(load.acked) < before + 50:  # noqa: ASYNC110  # the load tells nobody
+                    while len(load.acked) < before + 50:  # noqa: ASYNC110  # the load has no event
                         await trio.sleep(0.05)
                 await trio.to_thread.run_sync(cluster.nodes[killed].kill)
                 await trio.sleep(1)

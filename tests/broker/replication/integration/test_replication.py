@@ -98,7 +98,7 @@ class Broker:
 
     def isr_change(self) -> list[int]:
         """Return the next ISR that this leader proposes."""
-        assert select.select([self.plane.replication_fileno()], [], [], SECONDS_MAX)[0], "it asks for none"
+        assert select.select([self.plane.replication_fileno()], [], [], SECONDS_MAX)[0], "it requests none"
         ((topic, _, _, _, isr),) = self.plane.take_isr_changes()
         assert topic == TOPIC
         assert all(epoch == 10 + node_id for node_id, epoch in isr)
@@ -191,7 +191,7 @@ def test_acknowledged_records_survive_their_leader(brokers: dict[int, Broker]) -
 
 def test_a_deposed_leader_truncates_unreplicated_records_and_rejoins(brokers: dict[int, Broker]) -> None:
     assert brokers[1].produce(b"kept").error_code is ErrorCode.NONE
-    # Broker 2 becomes the leader and broker 3 follows it, but the old leader is not told.
+    # Broker 2 becomes the leader and broker 3 follows it, but the old leader is not notified.
     brokers[2].lead(1, [2, 3], partition_epoch=1)
     brokers[3].follow(2, 1, partition_epoch=1)
     assert brokers[1].produce(b"lost", acks=1).error_code is ErrorCode.NONE

@@ -106,7 +106,7 @@ def by_scram(connection: Connection, mechanism: str, name: str, password: str, *
     shake_hands(connection, mechanism)
     client._bare += more.decode()
     first = send(connection, client.begin())
-    assert first.error_code is ErrorCode.NONE, "whoever it is, the first response is the same"
+    assert first.error_code is ErrorCode.NONE, "for any user, the first response is the same"
     last = send(connection, client.prove(first.auth_bytes))
     if last.error_code is ErrorCode.NONE:
         client.check(last.auth_bytes)
@@ -227,7 +227,7 @@ def test_a_session_ends_unless_its_client_reauthenticates(broker: EmbeddedBroker
             shake_hands(connection, "PLAIN")
             assert send(connection, b"\0alice\0secret").session_lifetime_ms == 3000
         shake_hands(other, "PLAIN")
-        assert send(other, b"\0bob\0x").error_code is ErrorCode.SASL_AUTHENTICATION_FAILED, "it is somebody else"
+        assert send(other, b"\0bob\0x").error_code is ErrorCode.SASL_AUTHENTICATION_FAILED, "it is another user"
         with pytest.raises(ClosedByBroker):
             wait_until(lambda: not is_served(expiring))
         shake_hands(faithful, "PLAIN")

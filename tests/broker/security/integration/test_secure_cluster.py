@@ -128,7 +128,7 @@ def test_the_requests_of_nodes_need_cluster_action(mutual: LocalCluster, authori
     wait_logged(mutual, "denied principal=User:eve .*CLUSTER_ACTION")
 
 
-def test_the_controller_authorizes_the_client_behind_a_forwarded_request(
+def test_the_controller_authorizes_the_client_of_a_forwarded_request(
     mutual: LocalCluster, authority: Authority
 ) -> None:
     topic = CreatableTopic(name="forwarded", num_partitions=1, replication_factor=1)

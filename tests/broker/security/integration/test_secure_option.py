@@ -69,7 +69,7 @@ def startup_output(data_dir: Path, *options: str) -> str:
     return output
 
 
-def test_a_forgotten_option_is_reported(tmp_path: Path) -> None:
+def test_a_missing_option_is_reported(tmp_path: Path) -> None:
     secure({"log.dirs": str(tmp_path), **LISTENERS})
     assert "serving_unsecured" in startup_output(tmp_path)
 
@@ -122,9 +122,9 @@ def test_a_secure_cluster_works_before_and_after_a_renewal(tmp_path: Path, monke
             addresses = [f"{host}:{port}" for listeners in controllers for host, port in listeners.values()]
             with (
                 pytest.raises(KafkaError, match="certificate"),
-                Admin(addresses[0], security_protocol="SSL", ssl_ca_location=ca) as stranger,
+                Admin(addresses[0], security_protocol="SSL", ssl_ca_location=ca) as anonymous,
             ):
-                stranger.cluster.features()
+                anonymous.cluster.features()
 
             old = {address: served_certificate(address, ca) for address in (*addresses, *servers.split(","))}
             assert len(old) == 6

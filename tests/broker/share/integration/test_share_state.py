@@ -96,7 +96,7 @@ def test_states_survive_a_broker_restart(tmp_path: Path) -> None:
         with Wire(broker.port) as wire:
             wire.create_with("t", partitions=3)
             topic_id = topic_id_of(wire, "t")
-            assert initialize(wire, topic_id, 1) == [ErrorCode.NOT_COORDINATOR], "nobody has asked for one yet"
+            assert initialize(wire, topic_id, 1) == [ErrorCode.NOT_COORDINATOR], "no client has requested one yet"
             keys = [f"{GROUP}:AAAAAAAAAAAAAAAAAAAAAA:{i}" for i in range(3)]
             assert [c.error_code for c in find(wire, *keys, "readers")] == [ErrorCode.NONE] * 3 + [
                 ErrorCode.INVALID_REQUEST

@@ -218,4 +218,4 @@ def test_producer_state_expires(data_dir: Path) -> None:
                 break
             time.sleep(0.01)
         assert known() == []
-        assert wire.produce_batch("topic", batch).base_offset == 1, "nobody knows that it is a repeat"
+        assert wire.produce_batch("topic", batch).base_offset == 1, "it is not recognized as a duplicate"

@@ -75,7 +75,9 @@ def test_a_full_disk_rejects_records_and_recovers_without_a_restart(small_disk: 
         assert wire.values("full") == acknowledged
         wire.create("made-while-full")
         hog.unlink()
-        wait_until(lambda: produce(wire, 1) == {ErrorCode.NONE}, "writes fail although there is room", timeout_s=5)
+        wait_until(
+            lambda: produce(wire, 1) == {ErrorCode.NONE}, "writes fail although there is free space", timeout_s=5
+        )
         assert wire.values("full") == acknowledged
         time.sleep(1.2)
         broker.kill()
@@ -248,7 +250,7 @@ def with_leftovers(data_dir: Path) -> None:
     shutil.copy(segment, segment.with_name(segment.name + ".swap"))
 
 
-def with_strangers(data_dir: Path) -> None:
+def with_foreign_files(data_dir: Path) -> None:
     (data_dir / "topic-0" / "notes.txt").write_text("mine")
     for name in ("not a topic", "unknown-0", "topic-9", "topic-0.0123456789abcdef0123456789abcdef-delete"):
         (data_dir / name).mkdir()
@@ -264,10 +266,10 @@ def with_strangers(data_dir: Path) -> None:
         pytest.param(garbage("*checkpoint"), id="garbage in checkpoints"),
         pytest.param(without("*checkpoint"), id="no checkpoints"),
         pytest.param(garbage("topic-0/leader-epoch-checkpoint"), id="garbage in leader epochs"),
-        pytest.param(with_tail(bytes(5000)), id="zeros behind the end"),
-        pytest.param(with_tail(random.Random(1).randbytes(333)), id="garbage behind the end"),
+        pytest.param(with_tail(bytes(5000)), id="zeros after the end"),
+        pytest.param(with_tail(random.Random(1).randbytes(333)), id="garbage after the end"),
         pytest.param(with_leftovers, id="left over by a cleaner"),
-        pytest.param(with_strangers, id="strangers"),
+        pytest.param(with_foreign_files, id="foreign files"),
     ],
 )
 def test_rebuildable_files_are_rebuilt(whole: Path, tmp_path: Path, spoil: Callable[[Path], None]) -> None:

@@ -103,5 +103,5 @@ def test_finds_offsets_by_time(lab: Lab, after_ms: int) -> None:
 def test_offline_check_finds_nothing(topic: str) -> None:
     summary = Summary()
     findings = list(check_directory(WRITTEN_BY_KAFKA / f"{topic}-0", summary))
-    assert [finding for finding in findings if finding.severity is Severity.DAMAGE] == []
+    assert [finding for finding in findings if finding.severity is Severity.CORRUPTION] == []
     assert summary.records == len(expected(topic))

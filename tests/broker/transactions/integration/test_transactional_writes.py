@@ -139,7 +139,7 @@ def test_an_open_transaction_stays_open_across_a_restart(data_dir: Path, table: 
         (partition,) = wire.request(ApiKey.DESCRIBE_PRODUCERS, 0, wanted).topics[0].partitions
         assert [(p.producer_epoch, p.current_txn_start_offset) for p in partition.active_producers] == [(1, 2)]
         assert produce(wire, batch(1, epoch=1)) == [(ErrorCode.NONE, 3)]
-        assert table.requested == [], "it is open: nobody needs to be asked"
+        assert table.requested == [], "it is open: no verification is needed"
         assert end(wire, commit=True, epoch=1, transaction_version=2) == [ErrorCode.INVALID_PRODUCER_EPOCH]
         assert end(wire, commit=False, epoch=2, transaction_version=2) == [ErrorCode.NONE]
         assert committed(wire) == (5, [b"open", b"again", b"v"], [(PRODUCER, 2)])

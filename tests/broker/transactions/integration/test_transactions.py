@@ -57,7 +57,7 @@ def test_committed_records_are_seen_and_aborted_ones_are_not(wire: Wire) -> None
         assert producer.end(commit=number % 2 == 0) is ErrorCode.NONE
     values = committed_values(wire, "t", until=18)
     assert values == [b"%d-%s" % (number, part) for number in (0, 2, 4) for part in (b"a", b"b")]
-    assert producer.epoch == 6, "each transaction has an epoch of its own"
+    assert producer.epoch == 6, "each transaction has a separate epoch"
 
 
 @pytest.mark.slow

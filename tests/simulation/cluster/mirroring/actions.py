@@ -83,7 +83,7 @@ async def prepare_target(client: Client) -> None:
 
 
 async def delete_topic(client: Client, name: str) -> None:
-    client.world.tell("OPERATOR deletes", name)
+    client.world.trace("OPERATOR deletes", name)
     request = DeleteTopicsRequest(topic_names=(name,), timeout_ms=1_500)
     outcomes = (ErrorCode.UNKNOWN_TOPIC_OR_PARTITION,)
     await client.request(None, ApiKey.DELETE_TOPICS, 5, request, lambda all: all.responses[0], outcomes)
@@ -96,7 +96,7 @@ def _running(cluster: Cluster) -> list[Node]:
 def _disturb(cluster: Cluster) -> None:
     if running := _running(cluster):
         fault, node, duration_s = (cluster.random.choice(each) for each in (FAULTS, running, DURATIONS_S))
-        cluster.tell(fault.__name__, node.host, duration_s)
+        cluster.trace(fault.__name__, node.host, duration_s)
         fault(cast("Any", cluster), node, duration_s)
 
 

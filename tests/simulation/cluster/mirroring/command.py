@@ -89,7 +89,7 @@ class Command:
 
     async def run(self, work: Callable[[Command], Awaitable[object]]) -> Command:
         """Return when the process has ended or is killed."""
-        self.world.tell("COMMAND", self.name)
+        self.world.trace("COMMAND", self.name)
         self.world.commands.append(self)
         self.world.nursery.start_soon(self._main, work)
         await self._ended.wait()
@@ -117,12 +117,12 @@ class Command:
                     await work(self)
                     self.is_finished = True
                 except* KafkaError as errors:
-                    world.tell(self.name, "failed:", errors.exceptions[0])
+                    world.trace(self.name, "failed:", errors.exceptions[0])
             except Exception as error:
                 world.fail(error)
             nursery.cancel_scope.cancel()
         self._ended.set()
 
     def _on_message(self, text: str) -> None:
-        self.world.tell(self.name, "says:", text)
+        self.world.trace(self.name, "says:", text)
         self.world.judge.on_message(text)

@@ -123,11 +123,11 @@ class MirrorWorld(logging.Handler):
 
     def emit(self, record: logging.LogRecord) -> None:
         line = LogFormatter().format(record).partition(" ")[2]
-        self.tell(getattr(PROCESS.get(), "host", ""), line)
+        self.trace(getattr(PROCESS.get(), "host", ""), line)
         self.expect(" traceback=" not in line, line.replace("\\n", "\n"))
         self.expect("is corrupt" not in line, line)
 
-    def tell(self, *words: object) -> None:
+    def trace(self, *words: object) -> None:
         if self._is_verbose:
             print(f"{monotonic() - 1000:8.3f}", *words, flush=True)
 
@@ -168,11 +168,11 @@ class MirrorWorld(logging.Handler):
         self.network.is_calm = False
         for _ in range(self.random.choice((2, 4, 6))):
             action = self.random.choice(self.actions)
-            self.tell("FAULT", action.__name__)
+            self.trace("FAULT", action.__name__)
             await action(self)
             await trio.sleep(self.random.choice((0, 0.1, 0.5, 1, 2)))
         await (self._force() if self.is_forced else self._promote(written))
-        self.tell("promoted")
+        self.trace("promoted")
         await target.as_client("judge", self._cut_over)
 
     async def _write(self, written: trio.Event) -> None:
@@ -280,7 +280,7 @@ class MirrorWorld(logging.Handler):
             records, offset = await client.fetch_records(at, offset)
             promotion_offset = min([promotion_offset, *(r[0] for r in records if (r[3] or b"").startswith(OF_TARGET))])
         validated = await workload.epoch_end(client, at, 0)
-        rewinds = f"a running consumer of {at} is told {validated}, and the copy ends at {promotion_offset}"
+        rewinds = f"a running consumer of {at} gets {validated}, and the copy ends at {promotion_offset}"
         self.expect(validated == promotion_offset, rewinds)
         for node in (node for node in self.target.nodes if node.node_id in node_ids):
             while True:

@@ -119,7 +119,7 @@ async def _restore(world: OperatedWorld, *, at_ms: int | None = None, interrupts
         try:
             await restoring._restore(Bucket(world.store, attempts=6), stored, tag, directory, dirs, at_ms, Progress())
         except StoreError as error:
-            world.tell("the restore has failed:", error)
+            world.trace("the restore has failed:", error)
         except Exception as error:
             # The bucket may not know yet why a deleted topic's write-ahead log has a gap.
             if not (isinstance(error, MissingRecords) and at_ms is not None and world.cluster.workload.has_recreated):
@@ -128,7 +128,7 @@ async def _restore(world: OperatedWorld, *, at_ms: int | None = None, interrupts
 
     def interrupt() -> None:
         if not outcome:
-            world.tell("the restore is killed")
+            world.trace("the restore is killed")
             operator.is_dead = True
             done.set()
 
@@ -138,7 +138,7 @@ async def _restore(world: OperatedWorld, *, at_ms: int | None = None, interrupts
     await done.wait()
     if not outcome:
         return None
-    world.tell("restored", node.host, outcome[0])
+    world.trace("restored", node.host, outcome[0])
     cluster.workload.restored = outcome[0]
     return cluster
 

@@ -235,7 +235,7 @@ class Workload:
         return count
 
     async def _alter(self, client: Client, name: str, settings: Mapping[str, str]) -> None:
-        self._cluster.tell("ALTER", self._cluster.nodes[0].host, name, settings)
+        self._cluster.trace("ALTER", self._cluster.nodes[0].host, name, settings)
         changes = tuple(configs.AlterableConfig(name=key, value=value) for key, value in settings.items())
         topic = configs.AlterConfigsResource(resource_type=ResourceType.TOPIC, resource_name=name, configs=changes)
         request = configs.IncrementalAlterConfigsRequest(resources=(topic,))
@@ -298,7 +298,7 @@ class Workload:
             return
         offset = self._cluster.random.choice(list(log.records))
         log.start_max = max(log.start_max, offset)
-        self._cluster.tell("DELETE", name, offset)
+        self._cluster.trace("DELETE", name, offset)
         topic = DeleteRecordsTopic(name=name, partitions=(DeleteRecordsPartition(partition_index=0, offset=offset),))
         request = DeleteRecordsRequest(topics=(topic,), timeout_ms=1_500)
         accepted = ErrorCode.OFFSET_OUT_OF_RANGE, ErrorCode.REQUEST_TIMED_OUT

@@ -140,10 +140,10 @@ class OperatedWorld(logging.Handler):
 
     def emit(self, record: logging.LogRecord) -> None:
         line = LogFormatter().format(record).partition(" ")[2]
-        self.tell(getattr(PROCESS.get(), "host", ""), line)
+        self.trace(getattr(PROCESS.get(), "host", ""), line)
         self.expect(" traceback=" not in line, line.replace("\\n", "\n"))
 
-    def tell(self, *words: object) -> None:
+    def trace(self, *words: object) -> None:
         if self._is_verbose:
             print(f"{monotonic() - 1000:8.3f}", *words, flush=True)
 
@@ -174,10 +174,10 @@ class OperatedWorld(logging.Handler):
         for _ in range(self.random.choice((1, 2, 3))):
             await trio.sleep(self.random.choice((1, 4, 8, 12)))
             action = self.random.choice(actions.ACTIONS)
-            self.tell("OPERATOR", action.__name__)
+            self.trace("OPERATOR", action.__name__)
             await self._within(action.__name__, action, self)
         await trio.sleep(self.random.choice((1, 4, 8)))
-        self.tell("healing")
+        self.trace("healing")
         self.network.is_calm, self.is_writing = True, False
         await self._within("the last reads", self.cluster.workload.finish)
 
@@ -196,5 +196,5 @@ class OperatedWorld(logging.Handler):
                 return
             if running := [node for node in self.nodes if node.process is not None]:
                 fault, node, duration_s = (self.random.choice(each) for each in (FAULTS, running, DURATIONS_S))  # type: ignore[var-annotated]
-                self.tell("FAULT", fault.__name__, node.host, duration_s)
+                self.trace("FAULT", fault.__name__, node.host, duration_s)
                 fault(self, node, duration_s)

@@ -219,13 +219,13 @@ class ConfigurationControl:
         if not changed:
             return list(records)
         names = {record.resource_name for record in changed if record.resource_type == ResourceType.TOPIC}
-        is_everywhere = any(record.resource_type != ResourceType.TOPIC for record in changed)
+        affects_all_topics = any(record.resource_type != ResourceType.TOPIC for record in changed)
         return [
             *records,
             *(
                 PartitionChangeRecord(partition_id=index, topic_id=topic.topic_id, eligible_leader_replicas=())
                 for topic in self._metadata.topics.values()
-                if is_everywhere or topic.name in names
+                if affects_all_topics or topic.name in names
                 for index, partition in topic.partitions.items()
                 if partition.eligible_leader_replicas and partition.leader != NO_LEADER
             ),

@@ -149,7 +149,7 @@ class ReplicationControl:
                 # The client expects an ordinary topic, so it gets Kafka's error if there are too few brokers.
                 self._assignment(replace(topic, num_partitions=1))
             if topic.replication_factor > 1 or (topic.replication_factor == -1 and not topic.assignments):
-                topic = replace(topic, replication_factor=1)  # the bucket gives the durability that was asked for
+                topic = replace(topic, replication_factor=1)  # the bucket gives the requested durability
         assignment = self._assignment(topic)
         configs |= self._configuration.new_queue_configs(topic.name, configs, len(assignment))
         topic_id, stored = topic_id or random_topic_id(self._random), {**configs, **(state or {})}

@@ -84,7 +84,7 @@ class StaticMemberReplaced(NamedTuple):
     old_rebalance_timeout_ms: int
     old_session_timeout_ms: int
     may_skip_assignment: bool
-    """Whether the client supports JoinGroup 9, so that a leader can be told to skip the assignment (KIP-814)."""
+    """Whether the client supports JoinGroup 9, so that a leader can be instructed to skip the assignment (KIP-814)."""
 
 
 class GroupDowngraded(NamedTuple):

@@ -92,7 +92,7 @@ class AuthorizationContext(Struct, kw_only=True):
         allowed = (o for o in SUPPORTED_OPERATIONS[kind] if self.allows(o, kind, name, is_requested=False))
         return sum(1 << operation for operation in allowed)
 
-    def refuse(self, request: Any, code: ErrorCode, *, in_full: bool = False) -> Any:
+    def reject(self, request: Any, code: ErrorCode, *, in_full: bool = False) -> Any:
         """Return the response that rejects the whole request."""
         return rejection_response(self.api, self.version, request, code, _text_of(code), in_full=in_full)
 
@@ -149,7 +149,7 @@ def cluster(*operations: Operation, in_full: bool = False) -> Rule:
         last = operations[-1]
         if any(context.allows(o, CLUSTER, CLUSTER_NAME, is_requested=o is last) for o in operations):
             return Verdict(request)
-        return respond(context.refuse(request, ErrorCode.CLUSTER_AUTHORIZATION_FAILED, in_full=in_full))
+        return respond(context.reject(request, ErrorCode.CLUSTER_AUTHORIZATION_FAILED, in_full=in_full))
 
     return check
 
@@ -160,7 +160,7 @@ def whole(operation: Operation, kind: ResourceType, name: str) -> Rule:
     def check(context: AuthorizationContext, request: Any) -> Verdict:
         if context.allows(operation, kind, getattr(request, name) or ""):
             return Verdict(request)
-        return respond(context.refuse(request, ERROR_OF[kind]))
+        return respond(context.reject(request, ERROR_OF[kind]))
 
     return check
 

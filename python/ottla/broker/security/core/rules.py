@@ -178,7 +178,7 @@ class _Group(NamedTuple):
 def _offsets_of_one_group(context: AuthorizationContext, request: Any) -> Verdict:
     """Authorize an OffsetFetch request before version 8, which has only one group."""
     if not context.allows(Operation.DESCRIBE, GROUP, request.group_id):
-        response = context.refuse(request, ErrorCode.GROUP_AUTHORIZATION_FAILED)
+        response = context.reject(request, ErrorCode.GROUP_AUTHORIZATION_FAILED)
         return respond(_without_offsets(response))
     if request.topics is not None:
         request, finish = each(Operation.DESCRIBE, TOPIC, "topics", name="name")(context, request)
@@ -216,7 +216,7 @@ def find_coordinator(context: AuthorizationContext, request: Any) -> Verdict:
     if context.version < 4:
         if context.allows(Operation.DESCRIBE, kind, request.key):
             return Verdict(request)
-        return respond(replace(context.refuse(request, ERROR_OF[kind]), node_id=-1, port=-1))
+        return respond(replace(context.reject(request, ERROR_OF[kind]), node_id=-1, port=-1))
     request, finish = each(Operation.DESCRIBE, kind, "coordinator_keys", into="coordinators")(context, request)
 
     def finish_all(response: Any) -> Any:
@@ -323,7 +323,7 @@ def add_partitions_to_txn(context: AuthorizationContext, request: Any) -> Verdic
     if context.version >= 4:
         return cluster(Operation.CLUSTER_ACTION)(context, request)
     if not context.allows(Operation.WRITE, TRANSACTIONAL_ID, request.v3_and_below_transactional_id):
-        return respond(context.refuse(request, ErrorCode.TRANSACTIONAL_ID_AUTHORIZATION_FAILED))
+        return respond(context.reject(request, ErrorCode.TRANSACTIONAL_ID_AUTHORIZATION_FAILED))
     denied = {t.name for t in request.v3_and_below_topics if not context.allows(Operation.WRITE, TOPIC, t.name)}
     if not denied:
         return Verdict(request)
@@ -346,7 +346,7 @@ def subscribed(rule: Rule) -> Rule:
         if request is not None:
             for name in request.subscribed_topic_names or ():
                 if not context.allows(Operation.DESCRIBE, TOPIC, name):
-                    return respond(context.refuse(request, ErrorCode.TOPIC_AUTHORIZATION_FAILED))
+                    return respond(context.reject(request, ErrorCode.TOPIC_AUTHORIZATION_FAILED))
         return Verdict(request, finish)
 
     return check
@@ -457,7 +457,7 @@ def streams_heartbeat(context: AuthorizationContext, request: Any) -> Verdict:
         if not context.allows(Operation.DESCRIBE, TOPIC, name) or (
             is_new and not context.allows(Operation.CREATE, TOPIC, name)
         ):
-            return respond(context.refuse(request, ErrorCode.TOPIC_AUTHORIZATION_FAILED))
+            return respond(context.reject(request, ErrorCode.TOPIC_AUTHORIZATION_FAILED))
     return Verdict(request, finish)
 
 

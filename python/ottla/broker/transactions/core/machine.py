@@ -75,7 +75,7 @@ class _Waiting(Struct, frozen=True):
     until_ms: int
     timeout: Deadline[TimerEvent]
     decide: Callable[[Instant], Outcome]
-    refuse: Callable[[ErrorCode], object]
+    reject: Callable[[ErrorCode], object]
 
 
 class TransactionMachine:
@@ -377,12 +377,12 @@ class TransactionMachine:
         token: int,
         now: Instant,
         decide: Callable[[Instant], Outcome],
-        refuse: Callable[[ErrorCode], object],
+        reject: Callable[[ErrorCode], object],
     ) -> Outcome:
         """Defer a request until the transaction that is being completed is complete."""
         until_ms = now.now_ms + self.config.add_partitions_to_txn_retry_backoff_max_ms
         timeout: Deadline[TimerEvent] = Deadline(WaitTimesOut(transactional_id))
-        self._waiting.setdefault(transactional_id, []).append(_Waiting(token, until_ms, timeout, decide, refuse))
+        self._waiting.setdefault(transactional_id, []).append(_Waiting(token, until_ms, timeout, decide, reject))
         self._timers.schedule(timeout, until_ms)
         return Outcome()
 
@@ -413,7 +413,7 @@ class TransactionMachine:
         out, still = Outcome(), []
         for waiting in self._waiting.pop(transactional_id, []):
             if waiting.until_ms <= now.now_ms:
-                out.reply(waiting.token, waiting.refuse(ErrorCode.CONCURRENT_TRANSACTIONS))
+                out.reply(waiting.token, waiting.reject(ErrorCode.CONCURRENT_TRANSACTIONS))
             else:
                 still.append(waiting)
         if still:

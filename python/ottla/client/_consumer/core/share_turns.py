@@ -1,7 +1,7 @@
-"""Which leaders a share consumer fetches from, and how many records it asks each for.
+"""Which leaders a share consumer fetches from, and how many records it requests from each.
 
 No other member can have an acquired record, and it has spent a delivery attempt even if the application never sees it.
-So the fetches in flight never ask for more than the application is waiting for. With fewer waiting calls than leaders,
+So the fetches in flight never request more than the application is waiting for. With fewer waiting calls than leaders,
 the leaders take turns.
 """
 

@@ -67,7 +67,7 @@ class PartitionState:
     is_held: bool = False
     """Whether the last `take` skipped this partition's buffered records because `capacity` allowed none."""
     is_fetched_early: bool = False
-    """Whether the fetcher asks for the records after those in the buffer already. Routing the partition ends that."""
+    """Whether the fetcher requests the records after those in the buffer already. Routing the partition ends that."""
     drains_until_early: int = EARLY_AFTER_DRAINS
     rank: int = 0
     """`take` serves lower ranks first. A partition whose buffer is drained moves to the end."""

@@ -1,4 +1,4 @@
-"""The symbolic links that a log's path may have. Whoever writes a log can usually create links next to it."""
+"""The symbolic links that a log's path may have. The writer of a log can usually create links next to it."""
 
 from __future__ import annotations
 
@@ -60,7 +60,7 @@ def _is_link(name: str, directory: int) -> bool:
 
 
 def link_problem(listed: Listed, file_id: FileId) -> str | None:
-    """Return why a listed file must not be read, or None if it may. A file beside a target counts as a target.
+    """Return why a listed file must not be read, or None if it may. A file next to a target counts as a target.
 
     Raises:
         OSError: The path no longer leads to that file.
@@ -68,8 +68,10 @@ def link_problem(listed: Listed, file_id: FileId) -> str | None:
     with suppress(OSError):
         status, owners = _resolve(listed.link or listed.path, listed.link and name_of(listed.path))
         if (status.st_dev, status.st_ino) == file_id:
-            if strangers := owners - {0, os.geteuid(), status.st_uid}:
-                return f"user {min(strangers)} owns a symbolic link in its path, but not the file: list the file itself"
+            if other_owners := owners - {0, os.geteuid(), status.st_uid}:
+                return (
+                    f"user {min(other_owners)} owns a symbolic link in its path, but not the file: list the file itself"
+                )
             return None
     if ((status := os.stat(listed.path)).st_dev, status.st_ino) != file_id:
         raise FileNotFoundError(listed.path)

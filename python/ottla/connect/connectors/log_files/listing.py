@@ -1,4 +1,4 @@
-"""The files that `files` selects: those that match a pattern, and their rotated forms, also beside a link's target.
+"""The files that `files` selects: those that match a pattern, and their rotated forms, also next to a link's target.
 
 Only the configuration decides this. An offset never names a file to read, because REST clients can set offsets.
 """

@@ -118,7 +118,7 @@ class LogFile(File):
     def _measure(self, limit: float) -> tuple[int, bytes, bool]:
         """Decompress the file once. Its last bytes are kept, because the position is usually there.
 
-        All logs wait for this, and kilobytes can expand to gigabytes, so it gives up beyond `limit` bytes.
+        All logs wait for this, and kilobytes can expand to gigabytes, so it fails beyond `limit` bytes.
         """
         if self._end is None:
             length, tail, self._decompressed = 0, b"", None

@@ -294,7 +294,7 @@ class BinaryLog:
             yield None
 
     def _unpacked(self, event: bytes, end: int) -> bytes:
-        """Return the packets of a compressed transaction, with room for checksums. Only the last has a position."""
+        """Return the packets of a compressed transaction, with space for checksums. Only the last has a position."""
         header, fields, events, at = Reader(event[19:]), {}, list[bytes](), 0
         while field := header.packed():
             fields[field] = Reader(header.take(header.packed())).packed()

@@ -47,7 +47,7 @@ class Listed(NamedTuple):
 
     Attributes:
         is_matched: False if it is selected only as a rotated file.
-        link: The matching link that selects it, if it lies beside that link's target.
+        link: The matching link that selects it, if it lies next to that link's target.
     """
 
     path: str

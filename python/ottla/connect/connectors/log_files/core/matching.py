@@ -306,7 +306,7 @@ class Copies:
         file.is_undecided = False
 
     def _is_likely(self, file: File, original: File) -> bool:
-        """Return whether a file with a rotated name appeared beside a log that has not been replaced."""
+        """Return whether a file with a rotated name appeared next to a log that has not been replaced."""
         if uncompressed(file.listed.path) == original.listed.path:
             return True
         if original.is_new or not original.is_at_home:

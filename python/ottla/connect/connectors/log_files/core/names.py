@@ -84,7 +84,7 @@ def selection(name: str, pattern: str) -> bool | None:
 
 @lru_cache(maxsize=_CACHED_NAMES)
 def precedes(name: str, target: str) -> bool:
-    """Return whether a file beside a link's target is an earlier file of the same log.
+    """Return whether a file next to a link's target is an earlier file of the same log.
 
     These are the target's rotated forms, and those of an earlier target: `0.log` before `1.log`, or an earlier date.
     """
