@@ -73,3 +73,49 @@ def test_an_unlimited_hard_limit_that_the_system_rejects_is_approached(monkeypat
     monkeypatch.setattr(resource, "setrlimit", set_limit)
     platform.raise_open_file_limit()
     assert limits[1:] == [(61_440, resource.RLIM_INFINITY)]
+
+
+V2 = "0::/pod/app\n", "30 25 0:26 / {0} rw - cgroup2 cgroup2 rw\n"
+V1 = "5:cpuset:/other\n4:cpu,cpuacct:/pod/app\n", "31 25 0:27 / {0} rw shared:9 - cgroup cgroup rw,cpu,cpuacct\n"
+V1_OWN_GROUP = V1[0], "31 25 0:27 /pod/app {0} ro - cgroup cgroup rw,cpu,cpuacct\n"
+
+
+@pytest.mark.parametrize(
+    ("layout", "files", "quotas"),
+    [
+        (V2, {"pod/app/cpu.max": "150000 100000"}, [2]),
+        (V2, {"pod/app/cpu.max": "max 100000", "pod/cpu.max": "10000 100000", "other/cpu.max": "9 1"}, [1]),
+        (("0::/\n", V2[1]), {"cpu.max": "400000 100000"}, [4]),
+        (("0::/../outside\n", V2[1]), {"cpu.max": "300000 100000"}, [3]),
+        (V2, {"pod/app/cpu.max": "", "pod/cpu.max": "5 0"}, []),
+        (V1, {"pod/app/cpu.cfs_quota_us": "-1", "pod/cpu.cfs_quota_us": "300000"}, [3]),
+        (V1_OWN_GROUP, {"cpu.cfs_quota_us": "200000"}, [2]),
+        (("", ""), {"cpu.max": "100000 100000"}, []),
+    ],
+)
+def test_the_quotas_of_the_cgroup_and_its_ancestors_are_found(
+    tmp_path: Path, layout: tuple[str, str], files: dict[str, str], quotas: list[int]
+) -> None:
+    (tmp_path / "cgroup").write_text(layout[0])
+    (tmp_path / "mountinfo").write_text(
+        "20 1 8:1 / / rw - ext4 /dev/a rw\n" + layout[1].format(rf"{tmp_path}/a\040mount")
+    )
+    for name, text in files.items():
+        (path := tmp_path / "a mount" / name).parent.mkdir(parents=True, exist_ok=True)
+        path.write_text(text + "\n")
+        path.with_name("cpu.cfs_period_us").write_text("100000\n")
+    assert platform.cpu_quotas(tmp_path) == quotas
+
+
+@pytest.mark.skipif(platform.IS_PLAIN, reason="only Linux has cgroups")
+@pytest.mark.parametrize(
+    ("quotas", "processors", "threads"), [([], 64, None), ([4, 2], 2, "2"), ([100], 64, "64")], ids=str
+)
+def test_processes_and_thread_pools_follow_the_lowest_limit(
+    monkeypatch: pytest.MonkeyPatch, quotas: list[int], processors: int, threads: str | None
+) -> None:
+    monkeypatch.setattr(os, "sched_getaffinity", lambda _: set(range(64)))
+    monkeypatch.setattr(platform, "cpu_quotas", lambda: quotas)
+    monkeypatch.setattr(os, "environ", {})
+    platform.limit_thread_pools()
+    assert (platform.usable_processors(), os.environ.get("OMP_NUM_THREADS")) == (processors, threads)

@@ -114,10 +114,49 @@ def data_bytes() -> int | None:
 
 
 def usable_processors() -> int:
-    """Return the number of processors on which this process may run."""
+    """Return the number of processors that this process can keep busy, given its affinity and its CPU quota."""
     if sys.platform == "linux" and not IS_PLAIN:
-        return len(os.sched_getaffinity(0))
+        return min([len(os.sched_getaffinity(0)), *cpu_quotas()])
     return os.cpu_count() or 1
+
+
+def cpu_quotas(process: Path = Path("/proc/self")) -> list[int]:
+    """Return the CPU quotas of a process's cgroup and of its visible ancestors, in processors, rounded up."""
+    quotas = []
+    for directory in _cpu_cgroups(process):
+        for names in (("cpu.max",), ("cpu.cfs_quota_us", "cpu.cfs_period_us")):  # cgroup v2 and v1
+            with contextlib.suppress(OSError, ValueError):  # without a quota, they hold "max" and -1
+                quota_us, period_us = (int(word) for name in names for word in (directory / name).read_text().split())
+                if quota_us > 0 and period_us > 0:
+                    quotas.append(-(-quota_us // period_us))
+    return quotas
+
+
+def _cpu_cgroups(process: Path) -> list[Path]:
+    """Return the directories of the cgroups that may limit a process's CPU time."""
+    directories: list[Path] = []
+    with contextlib.suppress(OSError, ValueError):
+        lines = (line.split(":", 2) for line in os.fsdecode((process / "cgroup").read_bytes()).splitlines())
+        groups = {name: Path(path) for _, names, path in lines for name in names.split(",")}
+        for line in os.fsdecode((process / "mountinfo").read_bytes()).splitlines():
+            fields = line.split(" ")
+            kind, options = fields[-3], fields[-1].split(",")
+            group = groups.get("" if kind == "cgroup2" else "cpu" if kind == "cgroup" and "cpu" in options else "-")
+            if group is not None:
+                # Without a cgroup namespace, a container sees its full path, but only its own group is mounted.
+                root, mount_point = (Path(field.replace(r"\040", " ").replace(r"\134", "\\")) for field in fields[3:5])
+                below = group.relative_to(root) if group.is_relative_to(root) and ".." not in group.parts else Path()
+                directories += [mount_point / part for part in (below, *below.parents)]
+    return directories
+
+
+def limit_thread_pools() -> None:
+    """Make Arrow and OpenBLAS, which count the host's processors, follow a CPU quota, in child processes too.
+
+    Call it before they are imported, and only in a process that Ottla owns. Rust's libraries read the quota themselves.
+    """
+    if not IS_PLAIN and cpu_quotas():
+        os.environ.setdefault("OMP_NUM_THREADS", str(usable_processors()))
 
 
 def lower_thread_priority() -> None:

@@ -17,8 +17,10 @@ def main() -> None:
         if sys.argv[1:2] == ["serve"]:
             _serve_if_plain()
         gc.disable()  # skip garbage collection during the imports, which create no garbage
+        from ottla._common.platform import limit_thread_pools
         from ottla.cli.main import main as explain_or_run
 
+        limit_thread_pools()
         gc.enable()
         _configure_logging()
         explain_or_run()

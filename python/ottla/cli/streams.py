@@ -42,7 +42,10 @@ def load(source: str) -> Topology:
 def run_application(
     source: Source,
     processes: Annotated[
-        int | None, typer.Option("--processes", min=1, show_default="one per core", help="The number of instances.")
+        int | None,
+        typer.Option(
+            "--processes", min=1, show_default="one per core, within the CPU quota", help="The number of instances."
+        ),
     ] = None,
     application_id: Annotated[
         str | None, typer.Option("--application-id", show_default="the module's name", help="The application.id.")
