@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import os
 import re
 import warnings
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, closing, contextmanager, suppress
 from difflib import get_close_matches
 from functools import cached_property, partial
+from tempfile import TemporaryDirectory
 from types import SimpleNamespace
 from typing import Any, Final
 
@@ -16,6 +18,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 import pyarrow.dataset as ds
 
+from ottla._common.platform import usable_processors
 from ottla._common.topic_partition import TopicPartition
 from ottla._common.topics import is_service_topic
 from ottla._schemas.lookup import Schemas
@@ -211,11 +214,20 @@ class Session:
         self.scans: list[Generator[Any]] = []
         self._exit = ExitStack()
         self._tables: set[str] = set()
-        self._database = duckdb.connect(config={"python_enable_replacements": False})
+        config: dict[str, Any] = {"python_enable_replacements": False, "threads": usable_processors()}
+        self._database = duckdb.connect(config=config if self._is_isolated else config | self._writable_directories())
         limits = [] if isolated_bytes is None else [f"memory_limit = '{isolated_bytes} bytes'", *_ISOLATION]
         self._database.sql("SET enable_progress_bar = false")
         for setting in ("TimeZone = 'UTC'", *limits):
             self._database.sql(f"SET GLOBAL {setting}")
+
+    def _writable_directories(self) -> dict[str, str]:
+        """Replace the directories for DuckDB's spilled data and extensions if they are read-only, as in a container."""
+        defaults = {"temp_directory": ".", "home_directory": os.path.expanduser("~")}
+        names = [name for name, default in defaults.items() if not os.access(default, os.W_OK)]
+        with suppress(OSError):  # most queries need neither
+            return {name: self._exit.enter_context(TemporaryDirectory(prefix="ottla-sql-")) for name in names}
+        return {}
 
     def __enter__(self) -> Session:
         return self

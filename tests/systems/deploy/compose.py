@@ -138,6 +138,21 @@ def development_stack(engine: Engine) -> None:
         apis = [f"{host}:{page}" for host in ("localhost", "ottla") for page in ("8081/subjects", "8083/connectors")]
         for url in ("localhost:8080", *apis):
             assert httpx.get(f"http://{url}", timeout=60).status_code == 200, url
+        extras(containers["ottla"])
+
+
+def extras(container: Container) -> None:
+    """Use `sql` and `iceberg`. The sort exceeds DuckDB's memory, and the working directory is read-only."""
+    spilled = "SELECT count(DISTINCT md5(range::VARCHAR)) AS n FROM range(1500000)"
+    for query, expected in (
+        ("SELECT * FROM greetings", "hello"),
+        (f"SET memory_limit = '48MB'; SET threads = 1; {spilled}", "1500000"),
+        ("SELECT current_setting('home_directory') AS extensions", "/tmp/ottla-sql-"),
+    ):
+        done = container.run("ottla", "sql", query, "-b", "localhost:9092")
+        assert expected in done.stdout, done
+    done = container.run("python", "-c", "import ottla.connect.connectors.iceberg.task, ptars, pyruhvro")
+    assert done.returncode == 0, done
 
 
 def three_brokers(engine: Engine) -> None:
