@@ -61,7 +61,7 @@ def settings_of(
 
     The sources, in increasing precedence: the file, the environment, `assignments` and the other options. With
     `secure`, the settings include TLS, authentication, ACLs and the key `CLIENT_FILE`. With `kafka_env`, they include
-    those of Kafka's container images, and the key `UNUSED_VARIABLES` if there are any.
+    those of Kafka's container images, and the key `UNUSED_VARIABLES`.
 
     Raises:
         OSError: A file cannot be read or written.
@@ -71,7 +71,7 @@ def settings_of(
         from ottla.broker.container.environment import load_container_settings
 
         settings, unused = load_container_settings(file=config, environment=os.environ, assignments=assignments or ())
-        settings |= {UNUSED_VARIABLES: ", ".join(unused)} if unused else {}
+        settings[UNUSED_VARIABLES] = ", ".join(unused)
     else:
         settings = load_settings(file=config, environment=os.environ, assignments=assignments or ())
     if data_dir == "":  # probably an unset shell variable
@@ -86,7 +86,9 @@ def settings_of(
     is_broker = "broker" in settings.get("process.roles", "broker")
     if kafka_env and is_broker and "listeners" not in settings:
         settings["listeners"] = f"PLAINTEXT://:{PORT_DEFAULT}"
-        if host is None and "controller.quorum.voters" not in settings:  # for `docker run -p 9092:9092`
+        # Among other containers, the broker advertises its host's name, as Kafka does.
+        is_alone = "controller.quorum.voters" not in settings and "ZOOKEEPER_CONNECT" not in settings[UNUSED_VARIABLES]
+        if host is None and is_alone:  # for `docker run -p 9092:9092`
             settings["advertised.listeners"] = f"PLAINTEXT://localhost:{PORT_DEFAULT if port is None else port}"
     if is_broker and (host is not None or port is not None or "listeners" not in settings):
         settings["listeners"] = _listeners(settings, host, port)

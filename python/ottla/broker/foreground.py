@@ -23,7 +23,7 @@ from ottla._native import QuorumCorruptError, QuorumNotLeaderError, keep_freed_m
 from ottla.broker.config import BrokerConfig, InvalidConfig
 from ottla.broker.config.bucket import URL
 from ottla.broker.config.endpoints import InvalidEndpoint, parse_endpoints
-from ottla.broker.config.protection import AUTHORIZER
+from ottla.broker.config.protection import AUTHORIZER, ZOOKEEPER_AUTHORIZERS
 from ottla.broker.config.sources import CLIENT_FILE, UNUSED_VARIABLES
 from ottla.broker.metadata.core.delta import InconsistentMetadata
 from ottla.broker.metadata.core.records import MalformedRecord
@@ -59,7 +59,11 @@ DUPLICATE_SIGNAL_S: Final = 1.0
 """A SIGINT this soon after the first signal is treated as a forwarded duplicate, not as a second Ctrl-C."""
 
 
-async def serve(settings: Mapping[str, str], on_started: Callable[[Ready], None] = lambda _ready: None) -> int:
+async def serve(
+    settings: Mapping[str, str],
+    on_started: Callable[[Ready], None] = lambda _ready: None,
+    environment: Mapping[str, str] | None = None,
+) -> int:
     """Serve until SIGTERM, SIGINT or SIGHUP triggers a clean shutdown, and return the exit status.
 
     As in Kafka, a signal that is ignored when the process starts stays ignored (`nohup`), and repeated signals have no
@@ -68,12 +72,12 @@ async def serve(settings: Mapping[str, str], on_started: Callable[[Ready], None]
     Args:
         settings: The configuration, by Kafka's keys.
         on_started: Called when the broker has started.
+        environment: The variables, with `--kafka-env`.
     """
     try:
         server = Server(dict(settings))
     except InvalidConfig as invalid:
-        print(f"cannot start: {invalid}", file=sys.stderr)
-        return 1
+        return _cannot_start(str(invalid), environment)
     is_started = False
 
     async def abort_startup(nursery: trio.Nursery) -> None:
@@ -103,6 +107,10 @@ async def serve(settings: Mapping[str, str], on_started: Callable[[Ready], None]
         async with trio.open_nursery() as nursery:
             await nursery.start(stop_on_signal, nursery)
             ready: Ready = await nursery.start(server.run)
+            if environment and environment.get("KAFKA_CREATE_TOPICS") and server.controller is not None:
+                from ottla.broker.container.topics import create_topics
+
+                await create_topics(environment, server.controller.handle)
             is_started = True
             nursery.start_soon(_release_memory)
             on_started(ready)
@@ -112,9 +120,21 @@ async def serve(settings: Mapping[str, str], on_started: Callable[[Ready], None]
     except BaseException as raised:
         if (reason := explain(raised)) is None:
             raise
-        print(f"{'failed' if is_started else 'cannot start'}: {reason}", file=sys.stderr)
+        if not is_started:
+            return _cannot_start(reason, environment)
+        print(f"failed: {reason}", file=sys.stderr)
         return 1
     return 0 if is_started and not not_closed() else 1
+
+
+def _cannot_start(reason: str, environment: Mapping[str, str] | None) -> int:
+    """Report why the startup failed, and return the exit status."""
+    if environment:
+        from ottla.broker.container.variables import with_variables
+
+        reason = with_variables(reason, environment)
+    print(f"cannot start: {reason}", file=sys.stderr)
+    return 1
 
 
 async def _release_memory() -> None:
@@ -175,6 +195,7 @@ def run(settings: Mapping[str, str]) -> int:
 def _run(settings: Mapping[str, str]) -> int:
     signal.signal(signal.SIGQUIT, _dump_threads)
     settings = dict(settings)
+    environment = os.environ if UNUSED_VARIABLES in settings else None
     client_file, unused = settings.pop(CLIENT_FILE, None), settings.pop(UNUSED_VARIABLES, "")
 
     def on_started(ready: Ready) -> None:
@@ -185,13 +206,15 @@ def _run(settings: Mapping[str, str]) -> int:
     try:
         config = BrokerConfig.load(settings)
     except InvalidConfig as invalid:
-        print(f"cannot start: {invalid}", file=sys.stderr)
-        return 1
+        return _cannot_start(str(invalid), environment)
     configure_logging(level=config.string("ottla.log.level"), as_json=config.string("ottla.log.format") == "json")
     if unused:
         log.warning("unused_variables", names=unused)
-    if "_ZOOKEEPER_CONNECT" in unused and not config.names("controller.quorum.voters"):
+    if "ZOOKEEPER_CONNECT" in unused and not config.names("controller.quorum.voters"):
         log.warning("serving_alone", ignored="ZooKeeper", remedy="controller.quorum.voters joins a cluster")
+    if (authorizer := (config.text(AUTHORIZER) or "").strip()) in ZOOKEEPER_AUTHORIZERS:
+        reason = f"{authorizer} runs as StandardAuthorizer, which reads no ACLs from ZooKeeper"
+        log.warning("authorizer_replaced", reason=reason, remedy="create them with `ottla acls add`")
     if unknown := sorted(config.unknown()):
         log.warning("unknown_configurations", keys=", ".join(unknown))
     if idle := sorted(config.without_effect()):
@@ -203,7 +226,7 @@ def _run(settings: Mapping[str, str]) -> int:
     raise_open_file_limit()
     keep_freed_memory()
     _lower_store_priority(config.text(URL) or "")
-    status = trio.run(serve, settings, on_started)
+    status = trio.run(serve, settings, on_started, environment)
     if has_abandoned_threads():
         _exit_immediately(status)
     return status

@@ -414,6 +414,8 @@ class Server:
         self.handlers = Handlers()
         self.plane: DataPlane | None = None
         """The data plane, while the broker runs."""
+        self.controller: SingleNode | ClusterNode | None = None
+        """The channel to the controller, once the broker has started."""
         self._metrics = Metrics()
         self._stop = trio.Event()
         self._stopped = trio.Event()
@@ -482,6 +484,7 @@ class Server:
                     await self._wait_for_stop(dirs, {member.listener.name: member.listener}, http, task_status)
                 return
 
+        self.controller = controller
         async with self._data_plane(controller, dirs, metadata_dir) as (plane, dirs):
             broker = BrokerServer(
                 plane,

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from ottla.broker.config import BrokerConfig, InvalidConfig
-from ottla.broker.config.protection import STANDARD_AUTHORIZER, check_misplaced, check_protection
+from ottla.broker.config.protection import STANDARD_AUTHORIZER, ZOOKEEPER_AUTHORIZERS, check_misplaced, check_protection
 
 
 @pytest.mark.parametrize(
@@ -61,10 +61,11 @@ def test_a_misspelt_restriction_fails_startup(key: str) -> None:
         check_misplaced(BrokerConfig(static={key: "required"}))
 
 
-def test_an_authorizer_adds_its_own_keys() -> None:
+@pytest.mark.parametrize("name", [STANDARD_AUTHORIZER, *ZOOKEEPER_AUTHORIZERS])
+def test_an_authorizer_adds_its_own_keys(name: str) -> None:
     check_protection(
         {
-            "authorizer.class.name": STANDARD_AUTHORIZER,
+            "authorizer.class.name": name,
             "super.users": "User:a",
             "allow.everyone.if.no.acl.found": "false",
         }

@@ -30,6 +30,8 @@ _BUILT_IN: Final = re.compile(r"org\.apache\.kafka\.common\.security\.[\w.$]+|Su
 AUTHORIZER: Final = "authorizer.class.name"
 STANDARD_AUTHORIZER: Final = "org.apache.kafka.metadata.authorizer.StandardAuthorizer"
 """Kafka's built-in authorizer. Its rules are in `ottla.broker.security.core.authorizer`."""
+ZOOKEEPER_AUTHORIZERS: Final = ("kafka.security.authorizer.AclAuthorizer", "kafka.security.auth.SimpleAclAuthorizer")
+"""Its predecessors, which have the same rules and settings, but keep their ACLs in ZooKeeper."""
 _WITHOUT_AUTHORIZER: Final[Mapping[str, str]] = {"super.users": "", "allow.everyone.if.no.acl.found": "true"}
 """The authorizer's keys, each with the only value that is accepted without an authorizer."""
 _RESTRICTIONS: Final = (
@@ -49,8 +51,11 @@ _LISTENER_PREFIX: Final = re.compile(r"listener\.name\.[^.]+\.")
 
 def is_authorizer(name: str) -> bool:
     """Return whether `authorizer.class.name` enables an authorizer; raise `InvalidConfig` for an unsupported one."""
-    if name.strip() and name.strip() != STANDARD_AUTHORIZER:
-        raise InvalidConfig(f"{AUTHORIZER} is {name.strip()}, but only {STANDARD_AUTHORIZER} is supported.")
+    if name.strip() not in ("", STANDARD_AUTHORIZER, *ZOOKEEPER_AUTHORIZERS):
+        raise InvalidConfig(
+            f"{AUTHORIZER} is {name.strip()}, but only {STANDARD_AUTHORIZER} is supported: "
+            "use that one, and grant access with `ottla acls add`."
+        )
     return bool(name.strip())
 
 

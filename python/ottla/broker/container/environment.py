@@ -13,9 +13,10 @@ from ottla._common.platform import is_mount_point
 from ottla._config.properties import InvalidProperties, parse_properties
 from ottla.broker.config import BROKER_KEYS, BrokerConfig, InvalidConfig
 from ottla.broker.config.effective import listener_key
-from ottla.broker.config.sources import InvalidSetting, dotted, load_settings
+from ottla.broker.config.sources import InvalidSetting, load_settings
 from ottla.broker.container.security import security_settings
-from ottla.broker.container.variables import BITNAMI_PREFIX, PREFIX, Variables
+from ottla.broker.container.topics import SEPARATOR, TOPICS, wanted_topics
+from ottla.broker.container.variables import BITNAMI_PREFIX, PREFIX, Variables, key_of
 
 CLUSTER_ID_VARIABLES: Final = ("CLUSTER_ID", "KAFKA_CLUSTER_ID", "KAFKA_KRAFT_CLUSTER_ID")
 MOUNTED_FILES: Final = ("mnt/shared/config/server.properties", "bitnami/kafka/config/server.properties")
@@ -23,11 +24,13 @@ VOLUME: Final = "var/lib/kafka/data"
 """The volume of Ottla's image, and of Apache's and Confluent's."""
 OTHER_VOLUMES: Final = {
     "bitnami/kafka/data": ("bitnami", "bitnami/kafka", "bitnami/kafka/data"),
+    "kafka/data": ("kafka", "kafka/data"),
     "tmp/kraft-combined-logs": ("tmp/kraft-combined-logs",),
     "tmp/kafka-logs": ("tmp/kafka-logs",),
 }
 """The other default data directories of the images, each with the places where compose files mount a volume for it."""
 _NEVER_EMPTY: Final = ("listeners", "advertised.listeners", "log.dirs", "log.dir", "process.roles")
+_REPLICA_COUNTS: Final = ("default.replication.factor", "offsets.topic.replication.factor", "min.insync.replicas")
 _LISTENER_PREFIX: Final = "listener.name."
 
 
@@ -50,11 +53,18 @@ def load_container_settings(
         assignments=assignments,
         overlay=lambda of_file: _direct_settings(variables, of_file),
     )
+    settings = _older_settings(variables, settings) | settings
+    try:
+        wanted_topics(environment)
+    except InvalidConfig as error:
+        raise InvalidSetting(str(error)) from error
+    variables.unused -= {TOPICS, SEPARATOR}
     if "listeners" not in settings and "advertised.listeners" in settings:
         settings["listeners"] = re.sub(r"://(\[[^]]*\]|[^:,]*):", "://:", settings["advertised.listeners"])
     if "controller.quorum.voters" not in settings and (initial := variables.take("KAFKA_INITIAL_CONTROLLERS")):
         # Each entry is id@host:port:directory. Ottla records a voter's directory id when it first connects.
         settings["controller.quorum.voters"] = ",".join(entry.rpartition(":")[0] for entry in initial.split(","))
+    _check_zookeeper(variables, settings)
     if "log.dirs" not in settings and "log.dir" not in settings and (directory := _data_directory(root)):
         settings["log.dirs"] = str(directory)
     return settings | security_settings(variables, settings), sorted(variables.unused)
@@ -64,7 +74,7 @@ def _direct_settings(variables: Variables, of_file: Mapping[str, str]) -> dict[s
     """Return the settings that a variable names directly."""
     names = [name for name in variables.values if name.startswith(PREFIX)]
     names.sort(key=lambda name: name.startswith(BITNAMI_PREFIX))
-    keys = {name: dotted(name.removeprefix(BITNAMI_PREFIX).removeprefix(PREFIX)) for name in names}
+    keys = {name: key_of(name) for name in names}
     listeners = _listener_names({**of_file, **{key: variables.values[name] for name, key in keys.items()}})
     settings: dict[str, str] = {}
     sources: dict[str, str] = {}
@@ -73,6 +83,8 @@ def _direct_settings(variables: Variables, of_file: Mapping[str, str]) -> dict[s
         if BrokerConfig(static={key: ""}).unknown():
             continue
         text = _as_property(name, variables.values[name])
+        if command := re.search(r"_\{\w+_COMMAND\}", text):
+            raise InvalidSetting(f"{name} has {command[0]}, but this image runs no such command: write its result")
         if (key, text) != ("broker.id", "-1") and (text or _may_be_empty(key)):  # -1 let ZooKeeper choose the id
             settings[key], sources[key] = text, name
     for name in CLUSTER_ID_VARIABLES:
@@ -82,6 +94,44 @@ def _direct_settings(variables: Variables, of_file: Mapping[str, str]) -> dict[s
             variables.unused.remove(name)
     variables.unused -= {name for key, name in sources.items() if _has_effect(key, settings[key])}
     return settings
+
+
+def _older_settings(variables: Variables, settings: Mapping[str, str]) -> dict[str, str]:
+    """Return the settings for Debezium's variables, and for the address settings that Kafka 3.0 removed."""
+
+    def take(name: str) -> str:
+        return next(filter(None, (variables.take(prefix + name) for prefix in (BITNAMI_PREFIX, PREFIX, ""))), "")
+
+    found = {}
+    if settings.keys().isdisjoint(("node.id", "broker.id")) and (
+        node_id := variables.take("NODE_ID") or variables.take("BROKER_ID")
+    ):
+        found["node.id"] = node_id
+    if "process.roles" not in settings and (role := variables.take("NODE_ROLE")):
+        found["process.roles"] = role.replace("combined", "broker,controller")
+    if "advertised.listeners" in settings:
+        return found
+    # Kubernetes sets KAFKA_PORT to a URL if there is a service named `kafka`.
+    port = variables.take("KAFKA_PORT") if variables.values.get("KAFKA_PORT", "").isdecimal() else ""
+    if host := take("ADVERTISED_HOST_NAME"):
+        found["advertised.listeners"] = f"PLAINTEXT://{host}:{take('ADVERTISED_PORT') or port or 9092}"
+    if host or port:
+        found["listeners"] = f"PLAINTEXT://:{port or 9092}"
+    return found
+
+
+def _check_zookeeper(variables: Variables, settings: Mapping[str, str]) -> None:
+    """Raise `InvalidSetting` for a broker that needs others, and would find them through ZooKeeper.
+
+    Each would form a separate cluster, over which a client with all their addresses would scatter its records.
+    """
+    if (name := variables.zookeeper) and "controller.quorum.voters" not in settings:
+        for key in _REPLICA_COUNTS:
+            if (count := settings.get(key, "").strip()).isdecimal() and int(count) > 1:
+                raise InvalidSetting(
+                    f"{key}={count} needs several brokers, which cannot find each other through {name}: "
+                    "give each one KAFKA_CONTROLLER_QUORUM_VOTERS=id@host:port,... with all of them"
+                )
 
 
 def _as_property(name: str, text: str) -> str:

@@ -25,6 +25,7 @@ from ottla.broker.security.listener_security import ListenerSecurity, controller
 
 SECRETS: Final = "etc/kafka/secrets"
 BITNAMI_FOLDERS: Final = ("opt/bitnami/kafka/config", "bitnami/kafka/config")
+BITNAMI_JAAS_FILE: Final = "/opt/bitnami/kafka/config/kafka_jaas.conf"
 BITNAMI_DEFAULTS: Final = {
     "sasl.enabled.mechanisms": "PLAIN,SCRAM-SHA-256,SCRAM-SHA-512",
     "sasl.mechanism.inter.broker.protocol": "PLAIN",
@@ -132,7 +133,9 @@ def _lacking_logins(listener: ListenerSecurity, config: BrokerConfig) -> list[st
 def _jaas_file(variables: Variables, listeners: Sequence[ListenerSecurity], config: BrokerConfig) -> Pairs:
     """Yield the logins in the sections `listener.KafkaServer` and `KafkaServer` of the JVM's JAAS file."""
     options = variables.values.get("KAFKA_OPTS", "")
-    path = file_of_jvm_options(options) or _bitnami_file(variables, "kafka_jaas.conf")
+    path = file_of_jvm_options(options)
+    if not path or (path == BITNAMI_JAAS_FILE and any(name.startswith(_OF_BITNAMI) for name in variables.values)):
+        path = str(_bitnami_file(variables, "kafka_jaas.conf") or "")  # without one, its variables define the users
     if not path or not any(_lacking_logins(listener, config) for listener in listeners):
         return  # the images require the option even if no listener needs the file
     text = variables.read(Path(path), "KAFKA_OPTS")

@@ -124,8 +124,9 @@ class ListenerSecurity(Struct, frozen=True, kw_only=True):
                 or self.text(config, "sasl.oauthbearer.expected.issuer", mechanism)
             ):
                 raise InvalidConfig(
-                    f"Listener {self.name} cannot validate tokens: set sasl.oauthbearer.jwks.endpoint.url or "
-                    f"sasl.oauthbearer.expected.issuer to locate the signing keys."
+                    f"Listener {self.name} has {OAUTHBEARER} in sasl.enabled.mechanisms, but cannot validate tokens: "
+                    "set sasl.oauthbearer.jwks.endpoint.url or sasl.oauthbearer.expected.issuer to locate the "
+                    "signing keys."
                 )
         if not mechanisms:
             raise InvalidConfig(f"Listener {self.name} has no SASL mechanism: set sasl.enabled.mechanisms.")

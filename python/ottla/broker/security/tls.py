@@ -159,12 +159,12 @@ class ClientTls:
 
 
 def _serves_nodes(security: ListenerSecurity, config: BrokerConfig) -> bool:
-    """Return whether nodes connect to this listener. A controller connects to itself, but a broker does not."""
-    voters = config.names("controller.quorum.voters")
-    if security.name in controller_listener_names(config):
-        return True
-    is_alone = len(voters) <= 1 and len(config.names("process.roles")) != 1
-    return not is_alone and security.name == inter_broker_security(config).name
+    """Return whether the configuration shows that other nodes connect to this listener."""
+    voters = {voter.partition("@")[0].strip() for voter in config.names("controller.quorum.voters")}
+    own = {config.static["node.id"].strip()} if "node.id" in config.static else set()
+    if len(voters | own) <= 1 and len(config.names("process.roles")) != 1:
+        return False
+    return security.name in (*controller_listener_names(config), inter_broker_security(config).name)
 
 
 def _check_version(own: KeyStore, values: Mapping[str, Any], *, is_verified: bool) -> None:

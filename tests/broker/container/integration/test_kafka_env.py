@@ -10,10 +10,12 @@ from pathlib import Path
 
 import pytest
 
+from ottla._auth.jaas import PLAIN_MODULE
 from ottla.client.sync import Admin
 from ottla.errors import KafkaError
 from ottla.testing.cluster import free_ports
-from tests.kit.operating import OTTLA
+from tests.kit.operating import OTTLA, ottla
+from tests.kit.waiting import wait_until
 
 CLUSTER_ID = "MkU3OEVBNTcwNTJENDM2Qk"
 
@@ -95,3 +97,42 @@ def test_bitnamis_users_log_in_with_every_mechanism(tmp_path: Path) -> None:
             for user, password in (("bob", "one"), ("user", "bitnami")):
                 with pytest.raises(KafkaError, match=r"(?i)authentication"):
                     log_in(mechanism, user, password)
+
+
+@pytest.mark.parametrize(
+    "authorizer", ["kafka.security.authorizer.AclAuthorizer", "kafka.security.auth.SimpleAclAuthorizer"]
+)
+def test_an_authorizer_for_zookeeper_enforces_acls_on_the_topics_of_the_variable(
+    tmp_path: Path, authorizer: str
+) -> None:
+    port, with_login = free_ports(2)
+    variables = {
+        "KAFKA_ZOOKEEPER_CONNECT": "zookeeper:2181",
+        "KAFKA_LISTENERS": f"PLAINTEXT://127.0.0.1:{port},SASL_PLAINTEXT://127.0.0.1:{with_login}",
+        "KAFKA_SASL_ENABLED_MECHANISMS": "PLAIN",
+        "KAFKA_SASL_JAAS_CONFIG": f'{PLAIN_MODULE} required user_bob="two";',
+        "KAFKA_AUTHORIZER_CLASS_NAME": authorizer,
+        "KAFKA_SUPER_USERS": "User:ANONYMOUS",
+        "KAFKA_CREATE_TOPICS": "orders:3:1,prices:2:1:compact",
+        "KAFKA_LOG_DIRS": str(tmp_path / "data"),
+    }
+    login = {"sasl_mechanism": "PLAIN", "sasl_username": "bob", "sasl_password": "two"}
+    with (
+        serving(tmp_path, variables) as log,
+        Admin(f"127.0.0.1:{port}") as admin,
+        Admin(f"127.0.0.1:{with_login}", security_protocol="SASL_PLAINTEXT", **login) as bob,
+    ):
+        assert {topic.name: len(topic.partitions) for topic in admin.topics.list_topics()} == {"orders": 3, "prices": 2}
+        assert not bob.topics.list_topics()
+        ottla("acls", "add", "bob", "describe", "topic:prices", "-b", f"127.0.0.1:{port}")
+        wait_until(lambda: [topic.name for topic in bob.topics.list_topics()] == ["prices"])
+    assert log.read_text().count("reads no ACLs from ZooKeeper") == 1
+
+
+def test_a_topic_that_cannot_be_created_stops_the_startup(tmp_path: Path) -> None:
+    variables = {"KAFKA_LISTENERS": "PLAINTEXT://127.0.0.1:0", "KAFKA_LOG_DIRS": str(tmp_path / "data")}
+    with serving(tmp_path, variables | {"KAFKA_CREATE_TOPICS": "old:1:1"}):
+        pass
+    with pytest.raises(ChildProcessError, match="cannot start: KAFKA_CREATE_TOPICS has new, which cannot be created"):
+        with serving(tmp_path, variables | {"KAFKA_CREATE_TOPICS": "old:1:1,new:1:3"}):
+            pytest.fail("it started")

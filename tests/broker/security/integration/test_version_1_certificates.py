@@ -42,7 +42,7 @@ def test_a_single_broker_serves_it_and_names_the_client_that_has_one(tmp_path: P
         "controller.quorum.voters": f"1@127.0.0.1:{controller}",
         "listeners": f"SSL://127.0.0.1:{port},CONTROLLER://127.0.0.1:{controller}",
         "advertised.listeners": f"SSL://localhost:{port}",
-        "listener.security.protocol.map": "SSL:SSL,CONTROLLER:PLAINTEXT",
+        "listener.security.protocol.map": "SSL:SSL,CONTROLLER:SSL",
         "ssl.keystore.location": authority.issue("localhost", version=1),
         "ssl.truststore.location": authority.trust_store,
         "ssl.client.auth": "required",
@@ -68,7 +68,8 @@ def test_a_single_broker_serves_it_and_names_the_client_that_has_one(tmp_path: P
     ("cluster", "name", "is_rejected"),
     [
         (ALONE, "INTERNAL", False),
-        (ALONE, "CONTROLLER", True),
+        (ALONE, "CONTROLLER", False),
+        (ALONE | {"node.id": "2"}, "CONTROLLER", True),
         (THREE, "CLIENT", False),
         (THREE, "INTERNAL", True),
         (ONLY_BROKER, "INTERNAL", True),
