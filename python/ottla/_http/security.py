@@ -120,9 +120,7 @@ def check_port_settings(settings: Mapping[str, str], *, has_https: bool) -> None
     """
     for name, text in settings.items():
         own = name.removeprefix(_HTTPS_PREFIX)
-        is_off = (
-            text.strip().lower() in ("", "false", "none") and name != "admin.listeners"
-        )  # empty: no /admin
+        is_off = text.strip().lower() in ("", "false", "none") and name != "admin.listeners"  # empty: no /admin
         if is_off or not _PROTECTION.match(name) or _WITHOUT_RESTRICTION.fullmatch(own):
             continue
         if own not in (NAMES if own == name else TLS_KEYS):

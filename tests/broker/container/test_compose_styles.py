@@ -42,6 +42,8 @@ def load(root: Path, text: str) -> dict[str, str]:
             "listeners=A://:1 advertised.listeners=A://new:1",
         ),
         ("KAFKA_PORT=tcp://10.0.0.1:9092", ""),
+        # Bitnami's default, without a TLS listener.
+        ("KAFKA_TLS_CLIENT_AUTH=required", ""),
         # Debezium
         ("NODE_ID=7 NODE_ROLE=combined", "node.id=7 process.roles=broker,controller"),
         (
@@ -67,6 +69,7 @@ def test_variables_keep_their_meaning(tmp_path: Path, variables: str, settings: 
     ("variables", "message"),
     [
         ("KAFKA_ADVERTISED_LISTENERS=A://_{HOSTNAME_COMMAND}:1", "KAFKA_ADVERTISED_LISTENERS has _.*write its result"),
+        ("KAFKA_AUTHORIZER_CLASS=a.B", "KAFKA_AUTHORIZER_CLASS: .* did you mean authorizer.class.name"),
         ("KAFKA_CREATE_TOPICS=orders:3", "KAFKA_CREATE_TOPICS has 'orders:3': write name:partitions:replicas"),
         (
             "KAFKA_ZOOKEEPER_CONNECT=z:1 KAFKA_OFFSETS_TOPIC_REPLICATION_FACTOR=3",

@@ -13,6 +13,7 @@ from ottla._common.platform import is_mount_point
 from ottla._config.properties import InvalidProperties, parse_properties
 from ottla.broker.config import BROKER_KEYS, BrokerConfig, InvalidConfig
 from ottla.broker.config.effective import listener_key
+from ottla.broker.config.protection import check_misplaced
 from ottla.broker.config.sources import InvalidSetting, load_settings
 from ottla.broker.container.security import security_settings
 from ottla.broker.container.topics import SEPARATOR, TOPICS, wanted_topics
@@ -67,7 +68,9 @@ def load_container_settings(
     _check_zookeeper(variables, settings)
     if "log.dirs" not in settings and "log.dir" not in settings and (directory := _data_directory(root)):
         settings["log.dirs"] = str(directory)
-    return settings | security_settings(variables, settings), sorted(variables.unused)
+    settings |= security_settings(variables, settings)
+    _check_misspelt(variables)
+    return settings, sorted(variables.unused)
 
 
 def _direct_settings(variables: Variables, of_file: Mapping[str, str]) -> dict[str, str]:
@@ -118,6 +121,17 @@ def _older_settings(variables: Variables, settings: Mapping[str, str]) -> dict[s
     if host or port:
         found["listeners"] = f"PLAINTEXT://:{port or 9092}"
     return found
+
+
+def _check_misspelt(variables: Variables) -> None:
+    """Raise `InvalidSetting` for an unused variable that resembles a restriction of access."""
+    for name in sorted(variables.unused):
+        config = BrokerConfig(static={key_of(name): variables.values[name]})
+        if config.unknown() and not name.startswith("KAFKA_TLS_"):  # Bitnami's are valid without a TLS listener
+            try:
+                check_misplaced(config)
+            except InvalidConfig as error:
+                raise InvalidSetting(f"{name}: {error}") from error
 
 
 def _check_zookeeper(variables: Variables, settings: Mapping[str, str]) -> None:
