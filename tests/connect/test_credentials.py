@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import base64
+import re
 import socket
 import struct
 from concurrent.futures import ThreadPoolExecutor
@@ -13,10 +14,10 @@ import pytest
 
 from ottla._config.client_file import replaced_client_config, write_client_config
 from ottla.client._configuration import CONSUMER
-from ottla.connect.access import Access
+from ottla.connect.access import Access, path_problem
 from ottla.connect.connection import with_connection_file
 from ottla.connect.errors import RestError
-from ottla.connect.paths import libpq_login
+from ottla.connect.host_logins import s3_options, with_libpq_login
 from ottla.connect.plugins import find
 from ottla.connect.runtime.ports import RestPorts
 from ottla.connect.schema_converters import RegistryConfig
@@ -86,6 +87,116 @@ def test_a_provider_reads_the_other_values_in_a_file_with_the_workers_password(t
     for reference in (f"file:{tmp_path}/link:kafka", f"directory:{tmp_path}:secrets", "directory:/proc/self:environ"):
         with pytest.raises(ValueError, match="the worker's own login"):
             access.call(resolved, {"a": f"${{{reference}}}"}, written)
+
+
+@pytest.mark.parametrize(
+    "setting",
+    [
+        'sasl.jaas.config=a.ScramLoginModule required username="worker" password="tweety";',
+        "sasl.password=tweety",
+        "producer.sasl.password=tweety",
+        "listeners.https.ssl.key.password=tweety",
+        "value.converter.basic.auth.user.info=worker:tweety",
+        "schema.registry.url=https://worker:tweety@registry",
+        "ottla.bearer.token=tweety",
+        "password file",
+        "connection file",
+    ],
+)
+def test_a_provider_returns_no_copy_of_the_workers_passwords(
+    setting: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A start script writes the password into the settings, so that they do not name its variable or its file."""
+    for name, text in {"COPY": "tweety", "URL": "x://u:tweety@h", "DATABASE": "not-tweety"}.items():
+        monkeypatch.setenv(name, text)
+    for name in ("copy", "logins"):
+        (tmp_path / name).write_text("admin=tweety\n")
+    if setting == "connection file":
+        write_client_config(tmp_path / "client", LOGIN | {"bootstrap.servers": "b:1", "sasl.password": "tweety"})
+        monkeypatch.setenv("OTTLA_CLIENT_CONFIG", str(tmp_path / "client"))
+    texts = {"config.providers": "env,file,directory", "bootstrap.servers": "a:1"}
+    worker = Worker(with_connection_file(texts | dict([setting.split("=", 1)] if "=" in setting else [])))
+    access, values = worker.access((), [str(tmp_path / "logins")] * (setting == "password file")), set[str]()
+    for reference in ("env:COPY", "env:URL", f"file:{tmp_path}/copy:admin", f"directory:{tmp_path}:copy"):
+        with pytest.raises(ValueError, match="token refers to the worker's own login"):
+            access.call(resolved, {"a": "${env:DATABASE}", "token": f"${{{reference}}}"}, worker.texts, values)
+    assert (values, "tweety" in repr(access)) == ({"not-tweety"}, False)
+    assert ("", "COPY") in access.worker_secrets  # and so it is not in a task's environment
+    assert access.call(resolved, {"a": "${env:DATABASE}"}, worker.texts) == {"a": "not-tweety"}
+
+
+def test_the_workers_secret_files_stay_closed_under_other_names(tmp_path: Path) -> None:
+    for name in ("old", "new"):
+        (tmp_path / name).write_text(f"kafka={name}-password\n")
+    (mounted := tmp_path / "secret").symlink_to("old")
+    written = {"config.providers": "file", "sasl.password": f"${{file:{mounted}:kafka}}", "ottla.allowed.paths": "/"}
+    access = Worker(resolved(written, written), written).access()
+    mounted.unlink()
+    mounted.symlink_to("new")
+    (tmp_path / "hard").hardlink_to(tmp_path / "new")
+    with pytest.raises(ValueError, match="the worker's own login"):
+        access.call(resolved, {"a": f"${{file:{tmp_path}/hard:kafka}}"}, written)
+    paths = mounted, tmp_path / "hard", "/proc/1/environ", tmp_path / "data"
+    assert [access.call(path_problem, path) is None for path in paths] == [False, False, False, True]
+
+
+def test_a_provider_reads_hidden_files_only_if_they_are_granted(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("HOME", str(tmp_path))
+    (folder := tmp_path / ".aws").mkdir()
+    (folder / "credentials").write_text("key=tweety")
+    worker, config = {"config.providers": "file"}, {"a": f"${{file:{folder}/credentials:key}}"}
+    with Worker(worker).access().applied():
+        with pytest.raises(ValueError, match="a credential of the worker's host"):
+            resolved(config, worker)
+        assert resolved(config, worker | {"config.providers.file.param.allowed.paths": str(folder)}) == {"a": "tweety"}
+        for typo in ("param.allowed.path", "allowed.paths", "param.allowlist.pattern"):
+            with pytest.raises(ValueError, match="would not be enforced"):
+                resolved(config | {"a": ""}, worker | {f"config.providers.file.{typo}": "/usr"})
+
+
+@pytest.mark.parametrize(
+    ("connector", "setting", "message"),
+    [
+        ("S3Sink", "s3.region=example.org/", "a region's name"),
+        ("S3Sink", "aws.access.key.id=a", "needed together"),
+        ("MongoDb", "mongodb.connection.string=mongodb://h/?authmechanism=MONGODB%2DAWS", "the worker's host"),
+        ("MongoDb", "mongodb.connection.string=mongodb://h/?authMechanism=MONGODB-OIDC", "the worker's host"),
+        ("MirrorSource", "source.cluster.sasl.mechanism=GSSAPI", "own Kerberos tickets"),
+        ("HttpSink", "consumer.override.sasl.mechanisms=GSSAPI", "own Kerberos tickets"),
+        ("HttpSink", "consumer.override.ssl.cipher.suites=a", "would not be enforced"),
+    ],
+)
+def test_a_connector_cannot_select_the_hosts_identity(connector: str, setting: str, message: str) -> None:
+    needed = {
+        "S3Sink": {"topics": "t", "s3.bucket.name": "b"},
+        "HttpSink": {"topics": "t", "url": "http://h"},
+        "MongoDb": {"topic.prefix": "p"},
+        "MirrorSource": {"source.cluster.bootstrap.servers": "h:1"},
+    }
+    config = {"connector.class": connector, "name": "n", **needed[connector]} | dict([setting.split("=", 1)])
+    errors = errors_of(Access().call(validate, find(connector), config, {}))
+    assert re.search(message, " ".join(text for _, text in errors))
+
+
+def test_the_hosts_cloud_identity_signs_only_for_the_operators_endpoint(monkeypatch: pytest.MonkeyPatch) -> None:
+    def signs(url: str | None) -> bool:
+        with Access().applied():
+            return "skip_signature" not in s3_options(url=url, region=None, key_id=None, secret=None)
+
+    urls = None, "https://s3.eu-west-1.amazonaws.com", "http://minio:9000/", "https://s3.amazonaws.com.example.org"
+    assert list(map(signs, urls)) == [True, True, False, False]
+    monkeypatch.setenv("AWS_ENDPOINT_URL", "http://minio:9000")
+    assert list(map(signs, urls)) == [True, False, True, False]
+
+
+@pytest.mark.parametrize(
+    ("given", "used"), [(None, "!gss,!sspi"), ("!md5,!gss", "!md5,!gss,!sspi"), ("gss,md5", "md5"), ("gss", "none")]
+)
+def test_libpq_uses_neither_the_hosts_tickets_nor_its_certificate(given: str | None, used: str) -> None:
+    options = Access().call(with_libpq_login, {"require_auth": given, "sslcert": "own", "sslkey": None})
+    assert (options["require_auth"], options["sslcert"], options["sslkey"]) == (used, "own", "/dev/null/none")
 
 
 def test_a_connector_does_not_get_the_workers_own_login() -> None:
@@ -188,10 +299,10 @@ def test_the_hosts_postgresql_password_is_not_sent(
     for is_operator in (True, False):
         with socket.create_server(("127.0.0.1", 0)) as server, ThreadPoolExecutor() as pool:
             received = pool.submit(request_password, server)
-            login = Access(is_operator=is_operator).call(libpq_login, None)
+            login = Access(is_operator=is_operator).call(with_libpq_login, {"gssencmode": "disable"})
             address = {"host": "127.0.0.1", "port": server.getsockname()[1]}
             with pytest.raises(psycopg.OperationalError):
-                psycopg.connect(**address, user="u", sslmode="disable", gssencmode="disable", **login)
+                psycopg.connect(**address, user="u", sslmode="disable", **login)
             assert (b"tweety" in received.result(60)) == is_operator
 
 

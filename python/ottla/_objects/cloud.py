@@ -68,6 +68,11 @@ class CloudStore:
         """Create the client, without a request. Raises `ValueError` for an invalid URL or option."""
         self.url = url
         _check_settings(url, options)
+        is_other_identity = options.get("secret_access_key") not in (None, os.environ.get("AWS_SECRET_ACCESS_KEY"))
+        if is_other_identity and "AWS_SESSION_TOKEN" in os.environ:
+            # obstore would complete static keys with the environment's session token.
+            keys = {name: options.get(name) for name in ("access_key_id", "secret_access_key")}
+            options = {**options, "credential_provider": lambda: {**keys, "token": None, "expires_at": None}}
         try:
             # Plain HTTP is used only if the endpoint's URL starts with http://.
             self.native: Any = from_url(

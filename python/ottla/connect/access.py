@@ -9,8 +9,8 @@ from __future__ import annotations
 import importlib.util
 import os
 import sys
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from dataclasses import dataclass
 from importlib.machinery import ModuleSpec, PathFinder
@@ -27,11 +27,12 @@ _PROJECT_SUFFIXES: Final = (
     *(".toml", ".yaml", ".yml", ".properties", ".sh", "makefile", "dockerfile", "requirements.txt", "package.json"),
     *("secrets", "security", "key.pem", ".key"),
 )
+_HOST_TOKENS: Final = tuple(f"/var/run/secrets/{name}" for name in ("kubernetes.io", "eks.amazonaws.com", "azure"))
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Access:
-    """The permissions of one connector. All paths are absolute.
+    """The permissions of one connector. All paths are absolute. It holds no secret, because tasks and callers get it.
 
     Attributes:
         is_operator: The operator gave this configuration on the command line. It may use any file and any module.
@@ -40,8 +41,9 @@ class Access:
         project: The worker's `ottla.project.path`, a folder of both plugins and data. Empty if there is none.
         operator_folders: The folders of the operator's modules. They are never on `sys.path`.
         worker_files: The worker's configuration and offset files, which are denied even inside an allowed folder.
-        worker_secrets: The path and key of each value that a config provider supplies to the worker's own logins. The
-            path of an environment variable is empty.
+        worker_secrets: The path and key of each value that holds one of the worker's own logins. The path of an
+            environment variable is empty.
+        password_files: The logins of the worker's REST API. They are among `worker_files`.
         may_use_any_path: The settings being read are the worker's own, so their files are not restricted.
         is_insecure: The worker has `--insecure`, so a source may open a port without a login beyond loopback.
         providers: The names in the worker's `config.providers`.
@@ -54,6 +56,7 @@ class Access:
     operator_folders: Sequence[str] = ()
     worker_files: Sequence[str] = ()
     worker_secrets: Sequence[Sequence[str]] = ()
+    password_files: Sequence[str] = ()
     may_use_any_path: bool = False
     is_insecure: bool = False
     providers: Sequence[str] = ()
@@ -110,9 +113,22 @@ def path_problem(path: str | Path) -> str | None:
     is_code = any(part.endswith(_CODE_SUFFIXES) for part in Path(real).parts) and is_below(
         real, [os.path.realpath(folder) for folder in (*sys.path, *access.operator_folders)]
     )
-    if is_code or real in access.worker_files:
+    if is_code or is_below(real, [PROCESS_FILES]) or _is_among(real, _secret_files(access)):
         return f"the path is the worker's own code or configuration, which {ALLOWED_PATHS} never allows: use another"
     return None
+
+
+def _secret_files(access: Access) -> list[str]:
+    return [*access.worker_files, *(file for file, _ in access.worker_secrets if file)]
+
+
+def _is_among(path: str, files: Iterable[str]) -> bool:
+    """Compare by identity now: a file may have hard links, and Kubernetes updates a secret by changing a link."""
+    for file in files:
+        with suppress(OSError):
+            if path == file or os.path.samefile(path, file):
+                return True
+    return False
 
 
 def _is_project_source(path: Path, project: Path) -> bool:
@@ -130,16 +146,24 @@ def is_workers_secret(path: str, key: str) -> bool:
     access = current()
     if access.is_operator or "\0" in path + key:
         return False
-    secrets = set(map(tuple, access.worker_secrets))
     if not path:
-        return ("", key) in secrets
+        return ("", key) in map(tuple, access.worker_secrets)
     real, inner = os.path.realpath(path), os.path.realpath(os.path.join(path, key))
     return (
-        (real, key) in secrets
-        or real in access.worker_files
-        or inner in (*access.worker_files, *(file for file, _ in secrets))
+        _is_among(real, [*access.worker_files, *(file for file, name in access.worker_secrets if name == key)])
+        or _is_among(inner, _secret_files(access))
         or any(is_below(one, [PROCESS_FILES]) for one in (real, inner))
     )
+
+
+def is_host_secret(path: str, key: str, granted: Sequence[str]) -> bool:
+    """Return whether a reference reads a pod's token or a hidden file in the home folder, outside of `granted`."""
+    if current().is_operator or not path or "\0" in path + key:
+        return False
+    file, home = os.path.join(path, key) if os.path.isdir(path) else path, os.path.expanduser("~")
+    hidden = [str(entry) for entry in Path(home).glob(".*")]
+    real, denied = os.path.realpath(file), [os.path.realpath(folder) for folder in (*_HOST_TOKENS, *hidden)]
+    return is_below(real, denied) and not is_below(real, [os.path.realpath(folder) for folder in granted])
 
 
 class _OperatorFinder:

@@ -11,11 +11,11 @@ import re
 import stat
 from collections.abc import Iterator, Mapping
 from pathlib import Path
-from typing import IO, Any, Final
+from typing import IO, Final
 from urllib.parse import unquote, unquote_plus, urlsplit
 
 from ottla.client.lowlevel import ADMIN
-from ottla.connect.access import current, path_problem
+from ottla.connect.access import path_problem
 from ottla.connect.api import ConnectError
 
 _CLIENT_PREFIX: Final = re.compile(r"(producer|consumer|admin)\.override\.|(source|target)\.cluster\.")
@@ -69,13 +69,6 @@ def library_path(value: str) -> Iterator[str]:
 def libpq_root_certificate(value: str) -> Iterator[str]:
     """Yield the path in libpq's `sslrootcert`, where `system` means the system's trust store."""
     yield from () if value == "system" else library_path(value)
-
-
-def libpq_login(password: str | None) -> dict[str, Any]:
-    """Return libpq's password options. Only the operator's connectors fall back to `PGPASSWORD` or `~/.pgpass`."""
-    return (
-        {"password": password} if current().is_operator else {"password": password or "", "passfile": "/dev/null/none"}
-    )
 
 
 def libpq_sockets(hosts: str) -> Iterator[str]:

@@ -4,16 +4,19 @@ from __future__ import annotations
 
 import os
 from collections.abc import Mapping
-from typing import Any
+from typing import Any, Final
 
 from ottla._config.providers import PROVIDERS, InvalidPlaceholder, fill_in, references
-from ottla.connect.access import current, is_workers_secret
+from ottla.connect.access import current, is_host_secret, is_workers_secret
 from ottla.connect.api import ConnectError, Connector, SinkTask
+from ottla.connect.connection import OwnLogins
 from ottla.connect.connector_config import ConnectorKind, read_common
 from ottla.connect.paths import client_paths
 from ottla.connect.plugins import find
 from ottla.connect.settings import ConfigError, InvalidConfig, paths_problem, read_config
 from ottla.connect.worker_config import WorkerConfig
+
+_OWN_LOGIN: Final = "refers to the worker's own login or files: give the connector its own password, stored elsewhere"
 
 
 def resolved(config: Mapping[str, str], worker: Mapping[str, str], values: set[str] | None = None) -> dict[str, str]:
@@ -29,15 +32,33 @@ def resolved(config: Mapping[str, str], worker: Mapping[str, str], values: set[s
     """
     providers = {name: text for name, text in worker.items() if name.startswith(PROVIDERS)}
     own = {name: text for name, text in config.items() if not name.startswith(PROVIDERS)}
-    for name, text in own.items():
-        if any(is_workers_secret(*reference) for reference in references(text, current().providers)):
-            raise InvalidPlaceholder(f"{name} refers to the worker's own login or files: store its value elsewhere")
-    found = fill_in(own | providers, os.environ, values)
+    found = fill_in(providers, os.environ) | own
+    found |= {name: _filled(name, text, worker, values) for name, text in own.items() if "${" in text}
     # These values appear in REST responses as parts of other names, where they cannot be hidden.
     for name in ("name", "transforms", "predicates"):
         if found.get(name) != config.get(name):
             raise InvalidPlaceholder(f"{name} cannot come from a config provider: write its value out")
     return {name: found[name] if name in own else text for name, text in config.items()}
+
+
+def _filled(name: str, text: str, worker: Mapping[str, str], values: set[str] | None) -> str:
+    """Resolve one setting, unless it refers to a secret that is not meant for connectors."""
+    access, provided = current(), set[str]()
+    providers = {key: value for key, value in worker.items() if key.startswith(PROVIDERS)}
+    lists = (value.split(",") for key, value in providers.items() if key.endswith(".param.allowed.paths"))
+    granted = [folder.strip() for folders in lists for folder in folders if folder.strip()]
+    for path, key in references(text, access.providers):
+        if is_workers_secret(path, key):
+            raise InvalidPlaceholder(f"{name} {_OWN_LOGIN}")
+        if is_host_secret(path, key, granted):
+            step = f"add its folder to {PROVIDERS}.NAME.param.allowed.paths if it is meant for connectors"
+            raise InvalidPlaceholder(f"{name} refers to a credential of the worker's host: {step}")
+    filled = fill_in({name: text} | providers, os.environ, provided)[name]
+    if provided and not access.is_operator and any(map(OwnLogins(worker, access.password_files).are_in, provided)):
+        raise InvalidPlaceholder(f"{name} {_OWN_LOGIN}")
+    if values is not None:
+        values |= provided  # only after the checks, because tasks receive these for their redaction
+    return filled
 
 
 def client_path_errors(texts: Mapping[str, str]) -> list[ConfigError]:

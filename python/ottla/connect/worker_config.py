@@ -17,6 +17,7 @@ from ottla._http.security import BASIC_EXTENSION
 from ottla.client.lowlevel import CONSUMER, PRODUCER, Table, is_confidential, security_settings
 from ottla.connect.access import ALLOWED_PATHS, Access, is_below
 from ottla.connect.connection import FROM_FILE, REGISTRY_URL, SECURITY, TRUST, own_secrets
+from ottla.connect.host_logins import check_tickets
 from ottla.connect.settings import MECHANISM, PASSWORD, USER, ConfigError, InvalidConfig, Setting, read_config
 
 KEY_CONVERTER: Final = "org.apache.kafka.connect.storage.StringConverter"
@@ -161,11 +162,12 @@ class Worker:
         self.texts: Mapping[str, str] = own
         self.config = read_config(WorkerConfig, own)
 
-    def access(self, files: Sequence[Path] = ()) -> Access:
+    def access(self, files: Sequence[Path] = (), password_files: Sequence[str] = ()) -> Access:
         """Return the permissions of connectors that are created over REST.
 
         Args:
             files: The configuration files on the command line.
+            password_files: The password files of the REST API.
 
         Raises:
             InvalidConfig: `ottla.allowed.paths` and `plugin.path` overlap.
@@ -177,7 +179,7 @@ class Worker:
                 if is_below(folder, [other]) or is_below(other, [folder]):
                     text = f"{ALLOWED_PATHS} has {folder} and plugin.path has {other}, so a sink could write code"
                     raise InvalidConfig([ConfigError(ALLOWED_PATHS, f"{text}: use folders that do not overlap")])
-        secret_files, secrets = own_secrets(self.texts, self.written)
+        secret_files, secrets = own_secrets(self.texts, self.written, password_files)
         own = [*files, self.config.offset_storage_file_filename, *secret_files]
         folders = [*(file.parent for file in files), Path.cwd()] if files else []
         project = self.config.project_path and os.path.realpath(self.config.project_path)
@@ -186,7 +188,8 @@ class Worker:
             plugin_path=[*plugins, *filter(None, [project])],
             project=project,
             operator_folders=list(dict.fromkeys(map(os.path.realpath, folders))),
-            worker_files=[os.path.realpath(file) for file in own if file],
+            worker_files=sorted({form(file) for file in own if file for form in (os.path.abspath, os.path.realpath)}),
+            password_files=password_files,
             worker_secrets=secrets,
             is_insecure=self.config.insecure,
             providers=sorted(_entries(self.texts.get(PROVIDERS, "")) - {""}),
@@ -303,6 +306,10 @@ class Worker:
             raise ConfigError(PASSWORD if connector.get(USER) else USER, f"{USER} and {PASSWORD} are needed together")
         if connector.get(USER) and not self.config.allows_override("sasl.jaas.config"):
             raise ConfigError(USER, f"the worker's connector.client.config.override.policy does not allow {USER}")
+        for client, settings in (("producer", self.producer_settings), ("consumer", self.consumer_settings)):
+            own, shared = ({k: v for k, v in settings(one).items() if _is_login(k)} for one in (connector, {}))
+            if own != shared and not is_operator:
+                check_tickets(own, f"{client}.override.")
         if is_sink:
             self.check_login("consumer", self.consumer_settings(connector, is_operator=is_operator))
         if not is_sink or connector.get("errors.deadletterqueue.topic.name"):
@@ -332,6 +339,10 @@ class Worker:
 
 def _is_security(name: str) -> bool:
     return name.startswith(SECURITY)
+
+
+def _is_login(name: str) -> bool:
+    return _is_security(name) or name in ("bootstrap.servers", "metadata.broker.list")
 
 
 def _is_address(table: Table, name: str) -> bool:

@@ -60,6 +60,8 @@ from pathlib import Path
 from ottla.client.sync import Admin
 from ottla.connect.api import Connector, SinkTask
 
+SECRETS = {"OTTLA_CLIENT_CONFIG", "OWN", "COPY"}
+
 
 def topics():
     try:
@@ -76,7 +78,7 @@ class Config:
 
 class Task(SinkTask):
     def start(self):
-        Path(self.config.report).write_text(f"{topics()} {sorted(set(os.environ) & {'OTTLA_CLIENT_CONFIG', 'OWN'})}")
+        Path(self.config.report).write_text(f"{topics()} {sorted(set(os.environ) & SECRETS)}")
 
     def put(self, records):
         pass
@@ -134,7 +136,7 @@ class Stack:
             "exactly.once.source.support": "enabled",
         }
         options = [word for key, value in settings.items() for word in ("--set", f"{key}={value}")]
-        environment = {CONFIG_VARIABLE: str(self.file), "OWN": self.password, "SHARED": "shared-password"}
+        environment = {CONFIG_VARIABLE: str(self.file), "OWN": self.password, "COPY": self.password}
         return ConnectWorker(["worker", "--port", "0", *options, *words], folder, environment)
 
 
@@ -281,6 +283,44 @@ def test_connectors_use_their_own_logins(stack: Stack) -> None:
     assert {admin("DELETE", f"/connectors/{name}").status_code for name in ("in", "in-2", "out")} == {204}
 
 
+def test_the_documented_acls_are_enough_for_the_services(stack: Stack, tmp_path: Path, ottla: Ottla) -> None:
+    """Their topics are new, and the console has no login."""
+    page = (Path(__file__).parents[3] / "docs/security.md").read_text().partition("### ACLs of the services")[2]
+    for line in re.findall(r"^ottla (acls add .*)", page.partition("\n## ")[0], re.MULTILINE):
+        assert ottla(*re.sub(r"(_schemas|connect-\w+|ottla-connect)$", r"\1-2", line).split()).status == 0
+    stack.user("writer", "write topic:least", "create topic:least", "write topic:connect-offsets-2")
+    stack.allow("writer", "write transactional-id:ottla-connect-2-*")
+    shared = {k: v for k, v in parse_properties(stack.file.read_text()).items() if k.startswith(("boot", "sec", "ssl"))}
+
+    def file_of(user: str, **more: str) -> str:
+        if user != "console":
+            stack.user(user)
+            more |= password_login(user, f"{user}-password", "SCRAM-SHA-512")
+        write_client_config(tmp_path / user, shared | more)
+        return str(tmp_path / user)
+
+    admin, source = stack.caller("admin", stack.password), stack.directory / "files/least"
+    source.write_text("hello\n")
+    topics = {"config": "configs", "offset": "offsets", "status": "status"}
+    words = [f"--set={name}.storage.topic=connect-{topic}-2" for name, topic in topics.items()]
+    with (
+        serving("registry", "--topic=_schemas-2", "--client-config", file_of("registry")) as registry,
+        serving("console", "--login", "--client-config", file_of("console")) as console,
+    ):
+        words += ["--set=group.id=ottla-connect-2", "--client-config"]
+        with running(stack.worker("least", *words, file_of("connect", **{"schema.registry.url": registry}))) as worker:
+            config = {"connector.class": "FileStreamSource", "file": str(source), "topic": "least"}
+            config |= {"value.converter": "AvroConverter"} | login("writer")
+            url, log = worker.rest.address, (stack.directory / "least/worker.log").read_text
+            assert accepted(admin, "PUT", "/connectors/least/config", config, url=url).status_code == 201
+            wait_until(lambda: admin("GET", "/connectors/least/offsets", url=url).json().get("offsets"), log)
+            assert admin("DELETE", "/subjects/least-value", url=registry).json() == [1]
+            assert admin("DELETE", "/connectors/least", url=url).status_code == 204
+            assert "is not checked" not in log()
+        form = {"user": "writer", "password": "writer-password"}
+        assert CLIENT.post(f"{console}/login", data=form, headers={"hx-request": "true", "origin": console}).is_success
+
+
 @pytest.mark.soak
 def test_an_iceberg_table_needs_only_read(stack: Stack) -> None:
     admin, table = stack.caller("admin", stack.password), stack.directory / "files/table"
@@ -305,7 +345,7 @@ def test_a_plugin_and_a_config_provider_do_not_get_the_workers_login(stack: Stac
     assert wait_until(lambda: lines_of(report)) == ["['visible'] []"]
     assert lines_of(report.with_suffix(".validation")) == ["[]"]
     security = stack.file.parent
-    for reference in ("env:OWN", f"file:{stack.file}:sasl.jaas.config", f"directory:{security}:ca-key.pem"):
+    for reference in ("env:OWN", "env:COPY", f"file:{stack.file}:sasl.jaas.config", f"directory:{security}:ca-key.pem"):
         response = admin("PATCH", "/connectors/probe/config", {"principal.service.password": f"${{{reference}}}"})
         assert (response.status_code, "the worker's own login" in response.text) == (400, True)
     assert admin("DELETE", "/connectors/probe").status_code == 204

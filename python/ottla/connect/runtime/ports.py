@@ -69,7 +69,7 @@ class RestPorts:
                 text = f"rest.advertised.listener is {scheme}, and listeners has no such entry: add one"
                 raise InvalidConfig([ConfigError("rest.advertised.listener", text)])
         self.credentials = Credentials(peer_settings(texts, logins.trust_store if logins else {}) if has_https else {})
-        self.password_files = {os.path.realpath(file) for _, _, port in self._ports if (file := port.password_file)}
+        self.password_files = [os.path.abspath(file) for _, _, port in self._ports if (file := port.password_file)]
         names = [*(host for _, host, _ in listeners), config.rest_advertised_host_name or "", *config.allowed_hosts]
         self._hosts = AllowedHosts(names, "the worker's ottla.allowed.hosts")
 

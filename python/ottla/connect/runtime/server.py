@@ -114,8 +114,7 @@ async def run(
         KafkaError: The storage cannot be loaded, or the group cannot be joined.
         OSError: The port or the offsets file cannot be used.
     """
-    access = settings.access(files)
-    access = replace(access, worker_files=[*access.worker_files, *ports.password_files])
+    access = settings.access(files, ports.password_files)
     set_default(access)
     own, addresses = settings.connection({}, is_operator=True), settings.connection(None)
     # Connectors are validated in this process. The worker's own clients get their login from `own_settings`.

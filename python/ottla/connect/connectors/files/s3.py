@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
-from typing import Annotated, Final
+from typing import Annotated, Any, Final
 
 from ottla._objects.cloud import CloudStore
 from ottla._objects.probe import probe
@@ -15,6 +15,7 @@ from ottla.connect.connectors.files.config import EXTRACTOR, NULL_VALUES, FilesC
 from ottla.connect.connectors.files.task import FilesTask
 from ottla.connect.connectors.files.writers import FilesConnector
 from ottla.connect.connectors.http_sink import check_url
+from ottla.connect.host_logins import s3_options
 from ottla.connect.settings import other_security_keys
 
 _REMEDIES: Final = {
@@ -22,7 +23,7 @@ _REMEDIES: Final = {
     "NoSuchBucket": "create the bucket, or check s3.bucket.name",
     "InvalidAccessKeyId": "check aws.access.key.id",
     "SignatureDoesNotMatch": "check aws.secret.access.key",
-    "AccessDenied": "let aws.access.key.id list the bucket, and get, put and delete objects below topics.dir",
+    "AccessDenied": "set an aws.access.key.id that may list the bucket, and get, put and delete below topics.dir",
     "AuthorizationHeaderMalformed": "check s3.region",
     "NotImplemented": "use a store.url that supports conditional writes, ranges and copying",
     "QuotaExceeded": "raise the quota of s3.bucket.name, or delete objects",
@@ -42,10 +43,18 @@ class S3Config(FilesConfig):
         str | None, Setting("The URL of an S3-compatible store other than Amazon S3.", check=check_url)
     ] = None
     aws_access_key_id: Annotated[
-        str | None, Setting("The access key. Default: AWS_ACCESS_KEY_ID, or the host's IAM role.")
+        str | None, Setting("The access key. Default, unless store.url is set: AWS_ACCESS_KEY_ID, or the IAM role.")
     ] = None
     aws_secret_access_key: Annotated[Secret | None, Setting("The secret access key.")] = None
     topics_dir: Annotated[str, Setting("The prefix of all objects.")] = "topics"
+
+    def __post_init__(self) -> None:
+        super().__post_init__()
+        self.store_options()
+
+    def store_options(self) -> dict[str, Any]:
+        key_id, secret = self.aws_access_key_id, self.aws_secret_access_key
+        return s3_options(url=self.store_url, region=self.s3_region, key_id=key_id, secret=secret)
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -70,14 +79,8 @@ class Bucket:
     """A `Store` on an S3 bucket."""
 
     def __init__(self, config: S3Config, timeout_s: int = 120) -> None:
-        options = {
-            "region": config.s3_region,
-            "endpoint": config.store_url,
-            "access_key_id": config.aws_access_key_id,
-            "secret_access_key": config.aws_secret_access_key and config.aws_secret_access_key.reveal(),
-        }
         url = f"s3://{config.s3_bucket_name}/{config.topics_dir.strip('/')}".rstrip("/")
-        self._store = CloudStore(url, timeout_s=timeout_s, options={name: at for name, at in options.items() if at})
+        self._store = CloudStore(url, timeout_s=timeout_s, options=config.store_options())
 
     def close(self) -> None:
         pass

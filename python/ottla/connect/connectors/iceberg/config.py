@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import dataclass
 from functools import cached_property
-from typing import Annotated
+from typing import Annotated, Any
 
 from ottla._http.credentials import Credentials
 from ottla._objects.opening import open_store
@@ -14,6 +14,7 @@ from ottla._schemas.logical import UNAVAILABLE
 from ottla.connect.api import ConfigError, Secret, Setting
 from ottla.connect.connectors.http_sink import check_url
 from ottla.connect.connectors.upserts import ON_KEY_CHANGE, Placeholder
+from ottla.connect.host_logins import s3_options
 from ottla.connect.paths import local_path
 from ottla.connect.settings import other_security_keys, texts_of
 
@@ -55,7 +56,7 @@ class IcebergConfig:
     ] = None
     s3_region: Annotated[str | None, Setting("The bucket's region. Default: AWS_REGION, or us-east-1.")] = None
     aws_access_key_id: Annotated[
-        str | None, Setting("The access key. Default: AWS_ACCESS_KEY_ID, or the host's IAM role.")
+        str | None, Setting("The access key. Default, unless store.url is set: AWS_ACCESS_KEY_ID, or the IAM role.")
     ] = None
     aws_secret_access_key: Annotated[Secret | None, Setting("The secret access key.")] = None
     catalog_url: Annotated[str | None, Setting("A REST catalog. Without one, the location describes the table.")] = None
@@ -75,7 +76,7 @@ class IcebergConfig:
     def __post_init__(self) -> None:
         if self.location.startswith("file://") and not self.location.startswith("file:///"):
             raise ConfigError("location", "location must have an absolute path after file://, as in file:///data/t")
-        if not self.location.startswith("s3://") and self._s3_options:
+        if self._s3_options and not self.location.startswith("s3://"):
             raise ConfigError("location", "store.url, s3.region and aws.* need a location that begins with s3://")
         try:
             self.store()
@@ -97,14 +98,9 @@ class IcebergConfig:
         return (self.catalog_table or "default." + self.topics[0].replace(".", "_").replace("-", "_")).split(".")
 
     @cached_property
-    def _s3_options(self) -> dict[str, str]:
-        options = {
-            "region": self.s3_region,
-            "endpoint": self.store_url,
-            "access_key_id": self.aws_access_key_id,
-            "secret_access_key": self.aws_secret_access_key and self.aws_secret_access_key.reveal(),
-        }
-        return {name: value for name, value in options.items() if value}
+    def _s3_options(self) -> dict[str, Any]:
+        key_id, secret = self.aws_access_key_id, self.aws_secret_access_key
+        return s3_options(url=self.store_url, region=self.s3_region, key_id=key_id, secret=secret)
 
     @cached_property
     def placeholder(self) -> Placeholder:

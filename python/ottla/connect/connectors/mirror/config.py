@@ -6,7 +6,9 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Annotated
 
+from ottla.connect.access import current
 from ottla.connect.api import ConfigError, Setting
+from ottla.connect.host_logins import check_tickets
 from ottla.connect.transform.regex import check_regex, compile_regex
 
 
@@ -66,6 +68,8 @@ class MirrorConfig:
     sync_topic_configs_enabled: Annotated[bool, Setting("Whether changes of topic settings are copied.")] = True
 
     def __post_init__(self) -> None:
+        if not current().is_operator:
+            check_tickets(self.source_cluster, "source.cluster.")
         if not self.replication_policy_class.endswith(("DefaultReplicationPolicy", "IdentityReplicationPolicy")):
             text = "replication.policy.class must be DefaultReplicationPolicy or IdentityReplicationPolicy"
             raise ConfigError("replication.policy.class", text)

@@ -8,6 +8,7 @@ from typing import Annotated, Final
 from ottla.connect.api import ConfigError, Json, Secret, Setting
 from ottla.connect.connectors.changes.config import SignalsConfig, is_listed, names
 from ottla.connect.connectors.changes.envelope import TableId
+from ottla.connect.host_logins import check_mongodb_login
 from ottla.connect.paths import url_paths
 
 _SYSTEM: Final = ("admin", "config", "local")
@@ -52,6 +53,7 @@ class MongoDbConfig(SignalsConfig):
     ] = ()
 
     def __post_init__(self) -> None:
+        check_mongodb_login("mongodb.connection.string", self.mongodb_connection_string.reveal())
         signals, target = self.signal_data_collection, self.capture_target
         if signals and target and not signals.startswith(target + "."):
             raise ConfigError("signal.data.collection", f"signal.data.collection must be in capture.target, {target}")

@@ -20,7 +20,7 @@ from ottla.connect.connectors.postgresql.config import PostgresConfig
 from ottla.connect.connectors.postgresql.connection import connect
 from ottla.connect.connectors.postgresql.pgoutput import Attribute, Relation
 from ottla.connect.connectors.postgresql.publication import Publication
-from ottla.connect.paths import libpq_login
+from ottla.connect.host_logins import with_libpq_login
 
 _SESSION: Final = (
     "--DateStyle=ISO --TimeZone=UTC --IntervalStyle=postgres --bytea_output=hex --extra_float_digits=3 "
@@ -85,7 +85,7 @@ def explained() -> Iterator[None]:
 
 
 def open_connection(config: PostgresConfig, **more: Any) -> psycopg.Connection[Any]:
-    connection = connect(
+    options = dict(
         host=config.database_hostname,
         port=config.database_port,
         dbname=config.database_dbname,
@@ -98,9 +98,10 @@ def open_connection(config: PostgresConfig, **more: Any) -> psycopg.Connection[A
         options=_SESSION,
         autocommit=True,
         prepare_threshold=None,
-        **libpq_login(config.database_password and config.database_password.reveal()),
+        password=config.database_password and config.database_password.reveal(),
         **more,
     )
+    connection = connect(**with_libpq_login(options))
     connection.execute(_NEWER_TIMEOUTS)
     return connection
 

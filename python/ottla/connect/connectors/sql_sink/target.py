@@ -12,7 +12,7 @@ from ottla.connect.api import ConfigError, ConnectError, DataError, RetriableErr
 from ottla.connect.connectors.sql_sink.config import LIBPQ_OPTIONS, JdbcConfig
 from ottla.connect.connectors.sql_sink.dialect import UINT64_MAX, Dialect
 from ottla.connect.connectors.sql_sink.widening import ColumnType, column_type
-from ottla.connect.paths import libpq_login
+from ottla.connect.host_logins import with_libpq_login
 
 _BAD_ROW: Final = (
     *("42804", "42883", "44000", "54000", "54001", "54011", "P0001"),
@@ -191,8 +191,7 @@ def _settings(config: JdbcConfig, *, is_mysql: bool) -> dict[str, Any]:
         session = "SET time_zone='+00:00', sql_mode='STRICT_ALL_TABLES,NO_AUTO_VALUE_ON_ZERO'"
         tls = tls_settings(mode.lower(), options.get("sslCa"))
         return shared | tls | TIMEOUTS | {"database": database, "init_command": session}
-    shared |= libpq_login(str(shared["password"]))
     tls = {"sslmode": "verify-full"} if options.get("ssl") == "true" else {}
     tls |= {name: options[name] for name in LIBPQ_OPTIONS if name in options}
     session = "--TimeZone=UTC" + (f" --search_path={options['currentSchema']}" if "currentSchema" in options else "")
-    return shared | tls | {"dbname": database, "options": session, "client_encoding": "UTF8"}
+    return with_libpq_login(shared | tls | {"dbname": database, "options": session, "client_encoding": "UTF8"})
