@@ -223,7 +223,9 @@ class Session:
 
     def _writable_directories(self) -> dict[str, str]:
         """Replace the directories for DuckDB's spilled data and extensions if they are read-only, as in a container."""
-        defaults = {"temp_directory": ".", "home_directory": os.path.expanduser("~")}
+        defaults = {"temp_directory": "."}
+        if not os.path.exists(os.path.expanduser("~/.duckdb")):  # it may hold installed extensions and secrets
+            defaults["home_directory"] = os.path.expanduser("~")
         names = [name for name, default in defaults.items() if not os.access(default, os.W_OK)]
         with suppress(OSError):  # most queries need neither
             return {name: self._exit.enter_context(TemporaryDirectory(prefix="ottla-sql-")) for name in names}
