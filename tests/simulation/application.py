@@ -278,7 +278,7 @@ class _Incarnation:
             self.producer, self.sequences = (response.producer_id, response.producer_epoch), {}
 
     def _check(self, error: ErrorCode) -> None:
-        """Raise Fenced or GivenUp for the corresponding errors."""
+        """Raise Fenced or Abandoned for the corresponding errors."""
         if error in LOST_MEMBERSHIP:
             raise Fenced
         if error in FATAL:
