@@ -10,6 +10,8 @@
 #   make coverage     line and branch coverage of the Python package; `make hooks` installs the pre-commit hooks
 #   make check-wheel  the installed wheel, on each of PYTHONS
 #   make test-wheel   the CLI, client, framework and Streams tests against that wheel, on the newest Python
+#   make release-wheels  the manylinux wheels for ARCHITECTURES and the source distribution, checked, in dist/
+#   make test-arm     the aarch64 wheel under QEMU; `make compile-macos` compiles and links for Apple Silicon
 #   make compat       other projects' clients; `make connect` real databases and other servers
 #   make soak         the tests that CI has no time for, and CI's Python tests on each of PYTHONS; takes hours
 #   make test-portable  all Python tests with the fallbacks for macOS; `make test-upgrade` from PREVIOUS_RELEASE
@@ -24,10 +26,10 @@
 
 IS_SUPPORTED := import sys; sys.exit(sys.version_info < (3, 11))
 ifndef PYTHON
-PYTHON := $(shell for name in python3 python3.14 python3.13 python3.12 python3.11; do \
+PYTHON := $(shell for name in python3 python3.15 python3.14 python3.13 python3.12 python3.11; do \
   $$name -c '$(IS_SUPPORTED)' 2>/dev/null && echo $$name && exit; done; echo python3)
 endif
-PYTHONS ?= 3.11 3.12 3.13 3.14
+PYTHONS ?= 3.11 3.12 3.13 3.14 3.15
 PROFILE ?= quick
 SOAK_SECONDS ?= 300
 SEEDS ?= 10
@@ -57,11 +59,11 @@ export PIP_DISABLE_PIP_VERSION_CHECK := 1
 export SOAK_SECONDS
 FIRST_SEED := $(or $(SOAK_SEED),0)
 
-SOAK_PARTS := soak-rust soak-simulation soak-broker soak-python soak-compat soak-systems soak-shop soak-wheel
+SOAK_PARTS := soak-rust soak-simulation soak-broker soak-python soak-compat soak-systems soak-shop soak-wheel soak-platforms
 
 .PHONY: run quick test announce-test test-rust test-simulation simulation test-python check wheel check-wheel test-wheel compat compat-tools \
   connect connect-light connect-tools connect-demo object-storage-demo bench profile soak test-portable test-upgrade test-deploy fuzz docs test-site \
-  coverage hooks fmt clean $(SOAK_PARTS)
+  release-wheels release-sdist test-arm compile-macos coverage hooks fmt clean $(SOAK_PARTS)
 
 run: $(NATIVE)
 	@$(BIN)/ottla demo --logs-dir examples
@@ -143,6 +145,54 @@ test-wheel-%: wheel .tools/python-%/bin/python
 	.tools/test-$*/bin/python -m pytest -m "$(ORDINARY) and not alone" --numprocesses $(TEST_WORKERS) \
 	  $(SLOWEST) $(HANGS) $(PYTEST_ARGS) $(WHEEL_TESTS)
 	$(if $(SLOW),.tools/test-$*/bin/python -m pytest -m "alone and not soak" $(PYTEST_ARGS) $(WHEEL_TESTS) || [ $$? -eq 5 ])
+
+# Zig compiles the C code and links against an old glibc, so one host builds for every platform without a container.
+ARCHITECTURES ?= x86_64 aarch64
+GLIBC := 2.28
+MANYLINUX := manylinux_$(subst .,_,$(GLIBC))
+CROSS_DIR ?= $(CURDIR)/target/cross
+CROSS_TOOLS := .venv/.group-release $(BIN)/maturin
+# Panic messages contain the paths of source files, which must not name this host's directories.
+CARGO_HOME ?= $(HOME)/.cargo
+CROSS := env PATH="$(CURDIR)/$(BIN):$$PATH" CARGO_TARGET_DIR=$(CROSS_DIR) CARGO_PROFILE_RELEASE_DEBUG=false \
+  RUSTFLAGS="--remap-path-prefix=$(CARGO_HOME)=/cargo --remap-path-prefix=$(CROSS_DIR)=/target" \
+  CFLAGS=-ffile-prefix-map=$(CARGO_HOME)=/cargo
+# Without rustup, install the target's standard library yourself, for example conda-forge's `rust-std-TARGET`.
+add-target = @test -d "$$(rustc --print target-libdir --target $(1))" || rustup target add $(1)
+
+LICENSE-THIRD-PARTY: Cargo.lock scripts/third_party_licenses.py
+	$(PYTHON) scripts/third_party_licenses.py > $@ || { rm $@; exit 1; }
+
+release-wheels: $(ARCHITECTURES:%=release-wheel-%) release-sdist
+
+release-sdist: $(CROSS_TOOLS) LICENSE-THIRD-PARTY
+	@rm -f dist/*.tar.gz
+	$(STEP) "Building the source distribution" $(BIN)/maturin sdist --out dist
+	$(BIN)/twine check --strict dist/*.tar.gz
+
+release-wheel-%: $(CROSS_TOOLS) LICENSE-THIRD-PARTY
+	$(call add-target,$*-unknown-linux-gnu)
+	@rm -f dist/*$(MANYLINUX)_$*.whl
+	$(STEP) "Building the wheel for $*" $(CROSS) maturin build --release --locked --zig --target $*-unknown-linux-gnu \
+	  --compatibility $(MANYLINUX) --auditwheel check --out dist
+	$(BIN)/python scripts/check_wheel.py dist/*$(MANYLINUX)_$*.whl
+
+compile-macos: $(CROSS_TOOLS)
+	$(call add-target,aarch64-apple-darwin)
+	$(STEP) "Compiling and linking for Apple Silicon" $(CROSS) maturin build --profile unoptimized --locked --zig \
+	  --target aarch64-apple-darwin --out $(CROSS_DIR)/macos
+
+ARM := .tools/python-aarch64
+ARM_TESTS ?= tests/broker/storage tests/offline
+
+$(ARM)/bin/python:
+	$(STEP) "Installing Python for aarch64" scripts/install-arm-python.sh 3.14 $(GLIBC) $(CURDIR)/$(ARM)
+
+test-arm: release-wheel-aarch64 $(TEST_DEPS) $(ARM)/bin/python
+	$(BIN)/python -m pytest tests/wheel -k "first_record and highest" --wheel dist/*$(MANYLINUX)_aarch64.whl --python $(ARM)/bin/python
+	@$(BIN)/uv venv --quiet --clear --python $(ARM)/bin/python .tools/test-aarch64
+	$(STEP) "Installing the wheel for aarch64" $(INSTALL) .tools/test-aarch64 --group test dist/*$(MANYLINUX)_aarch64.whl
+	.tools/test-aarch64/bin/python -m pytest -m "$(ORDINARY) and not alone" --numprocesses 2 $(SLOWEST) $(PYTEST_ARGS) $(ARM_TESTS)
 
 # conda-forge's build installs in seconds. Without micromamba, cargo compiles it, which takes some minutes once.
 DENY_VERSION := 0.19.0
@@ -244,6 +294,8 @@ soak-shop: $(NATIVE) compat-tools
 soak-wheel:
 	$(MAKE) --no-print-directory SLOW=1 WHEEL_TESTS="$(OURS)" check-wheel $(PYTHONS:%=test-wheel-%)
 	.tools/test-$(lastword $(PYTHONS))/bin/python $(SOAK) tests/frameworks/integration/test_django.py $(MAY_BE_NONE)
+
+soak-platforms: release-wheels test-arm compile-macos
 
 test-portable:
 	PLAIN_SYSTEM_CALLS=1 $(MAKE) --no-print-directory SLOW=1 test-python

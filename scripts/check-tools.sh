@@ -43,6 +43,7 @@ for tool in cargo rustc; do
 done
 
 if ! ${CC:-cc} --version >/dev/null 2>&1; then
-  missing "Ottla needs a C compiler, and found no ${CC:-cc}: run \`$(install build-essential gcc)\`."
+  if [ "$(uname)" = Darwin ]; then get_cc="xcode-select --install"; else get_cc=$(install build-essential gcc); fi
+  missing "Ottla needs a C compiler, and found no ${CC:-cc}: run \`$get_cc\`."
 fi
 exit $status

@@ -7,7 +7,9 @@ rm -rf "$directory"
 if "$uv" venv --quiet --no-project --no-python-downloads --python "$version" "$directory" 2>/dev/null; then
   exit
 elif command -v micromamba >/dev/null; then
-  micromamba create --quiet --yes --prefix "$directory" --override-channels --channel conda-forge "python=$version" python-gil
+  # The ABI excludes the free-threaded build, which cannot load an abi3 wheel.
+  micromamba create --yes --prefix "$directory" --override-channels --channel conda-forge "python=$version" \
+    "python_abi=$version=*_cp$(echo "$version" | tr -d .)"
 else
   "$uv" venv --no-project --python "$version" "$directory"
 fi

@@ -34,6 +34,7 @@ jobs:
           - soak-systems
           - soak-shop
           - soak-wheel
+          - soak-platforms
           - test-portable
           - simulation
           - fuzz

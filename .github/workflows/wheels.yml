@@ -5,41 +5,72 @@ name: Wheels
 on:
   workflow_call:
   pull_request:
-    paths: [".github/workflows/wheels.yml", "pyproject.toml", "Cargo.toml", "Cargo.lock", "rust/**", "**/_common/platform.py"]
+    paths: [".github/workflows/wheels.yml", "Makefile", "pyproject.toml", "Cargo.toml", "Cargo.lock", "rust/**", "**/_common/platform.py"]
   workflow_dispatch:
 
 permissions:
   contents: read
 
+env:
+  RUST_VERSION: "1.95"
+
 jobs:
-  wheel:
-    name: libc ${{ matrix.libc }}, ${{ matrix.machine.target }}
-    runs-on: ${{ matrix.machine.runner }}
+  manylinux:
+    name: manylinux, ${{ matrix.target }}
+    runs-on: ${{ matrix.runner }}
+    timeout-minutes: 60
     strategy:
       fail-fast: false
       matrix:
-        libc: ["2_28", musllinux_1_2] # manylinux and musllinux
-        machine:
+        include:
           - {target: x86_64, runner: ubuntu-24.04}
           - {target: aarch64, runner: ubuntu-24.04-arm}
-        include:
-          - {libc: "2_28", image: "python:3.11-slim"}
-          - {libc: musllinux_1_2, image: "python:3.11-alpine"}
     steps:
       - uses: actions/checkout@v6
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.11"
+      - uses: dtolnay/rust-toolchain@master
+        with:
+          toolchain: ${{ env.RUST_VERSION }}
+      - run: make release-wheel-${{ matrix.target }}
+      - name: Install and serve
+        run: sh .github/serves.sh dist/*.whl
+      - uses: actions/upload-artifact@v6
+        with:
+          name: wheel-2_28-${{ matrix.target }}
+          path: dist
+          if-no-files-found: error
+          overwrite: true
+
+  musllinux:
+    name: musllinux, ${{ matrix.target }}
+    runs-on: ${{ matrix.runner }}
+    timeout-minutes: 60
+    strategy:
+      fail-fast: false
+      matrix:
+        include:
+          - {target: x86_64, runner: ubuntu-24.04}
+          - {target: aarch64, runner: ubuntu-24.04-arm}
+    steps:
+      - uses: actions/checkout@v6
+      - run: make LICENSE-THIRD-PARTY
       - uses: PyO3/maturin-action@v1
         with:
           maturin-version: v1.16.0
-          target: ${{ matrix.machine.target }}
-          manylinux: ${{ matrix.libc }}
-          args: --release --locked --out dist --interpreter python3.11
+          rust-toolchain: ${{ env.RUST_VERSION }}
+          target: ${{ matrix.target }}
+          manylinux: musllinux_1_2
+          args: --release --locked --out dist
       - name: Install and serve
-        run: docker run --rm --volume "$PWD:/ottla:ro" --workdir /ottla ${{ matrix.image }} sh .github/serves.sh dist/*.whl
+        run: docker run --rm --volume "$PWD:/ottla:ro" --workdir /ottla python:3.11-alpine sh .github/serves.sh dist/*.whl
       - uses: actions/upload-artifact@v6
         with:
-          name: wheel-${{ matrix.libc }}-${{ matrix.machine.target }}
+          name: wheel-musllinux_1_2-${{ matrix.target }}
           path: dist
           if-no-files-found: error
+          overwrite: true
 
   macos:
     name: macOS, ${{ matrix.target }}
@@ -56,9 +87,11 @@ jobs:
       - uses: actions/setup-python@v6
         with:
           python-version: "3.13"
+      - run: make LICENSE-THIRD-PARTY
       - uses: PyO3/maturin-action@v1
         with:
           maturin-version: v1.16.0
+          rust-toolchain: ${{ env.RUST_VERSION }}
           target: ${{ matrix.target }}
           args: --release --locked --out dist
       - name: Install and serve
@@ -76,19 +109,20 @@ jobs:
           name: wheel-macos-${{ matrix.target }}
           path: dist
           if-no-files-found: error
+          overwrite: true
 
   sdist:
     runs-on: ubuntu-24.04
+    timeout-minutes: 60
     steps:
       - uses: actions/checkout@v6
       - uses: actions/setup-python@v6
         with:
           python-version: "3.11"
-      - uses: PyO3/maturin-action@v1
+      - uses: dtolnay/rust-toolchain@master
         with:
-          maturin-version: v1.16.0
-          command: sdist
-          args: --out dist
+          toolchain: ${{ env.RUST_VERSION }}
+      - run: make release-sdist
       - name: Build, install and serve
         run: sh .github/serves.sh dist/*.tar.gz
       - uses: actions/upload-artifact@v6
@@ -96,3 +130,4 @@ jobs:
           name: sdist
           path: dist
           if-no-files-found: error
+          overwrite: true

@@ -32,6 +32,8 @@ def rejected(connector: str, name: str, text: str) -> list[str]:
     ],
 )
 def test_an_unknown_tls_setting_is_rejected(connector: str, name: str) -> None:
+    if connector == "CassandraSource":
+        pytest.importorskip("cassandra")
     assert rejected(connector, name, "true") == [name]
 
 

@@ -27,6 +27,7 @@ def test_a_truncation_reaches_the_topic() -> None:
     assert "t" not in parts("Postgres", CAPTURE).config.skipped_operations
     assert parts("Postgres", CAPTURE | OUTBOX).config.skipped_operations == ("t",)
     assert parts(DEBEZIUM, CAPTURE).config.skipped_operations == ("t",)
+    pytest.importorskip("cassandra")
     assert parts("CassandraSource", {"topic.prefix": "db", "cdc.raw.directory": "/cdc"}).kind == "source"
 
 

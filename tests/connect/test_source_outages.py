@@ -19,6 +19,8 @@ from tests.systems.servers import free_port
 
 @pytest.mark.parametrize("name", ["MySql", "Postgres", "Oracle", "MongoDb", "CassandraSource"])
 def test_a_server_that_is_down_at_startup(name: str, tmp_path: Path) -> None:
+    if name == "CassandraSource":
+        pytest.importorskip("cassandra")
     port = free_port()
     sql = {"hostname": "127.0.0.1", "port": port, "user": "u", "password": "p", "dbname": "d"}
     settings: dict[str, dict[str, Any]] = {

@@ -21,7 +21,8 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
     pythons = metafunc.config.getoption("python", None) or []
     is_long = metafunc.definition.get_closest_marker("oldest_and_newest")
     variants = [Variant(python, "highest") for python in (pythons[-1:] if is_long else pythons)]
-    variants += [Variant(python, "lowest-direct") for python in pythons[:1]]
+    is_everywhere = metafunc.definition.get_closest_marker("lowest_on_each_python")
+    variants += [Variant(python, "lowest-direct") for python in (pythons if is_everywhere else pythons[:1])]
     metafunc.parametrize("variant", variants, ids=str)
 
 

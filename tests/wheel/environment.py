@@ -41,7 +41,7 @@ class Environment:
         self._uv("venv", "--no-project", "--python", variant.python.absolute(), path)
 
     def _uv(self, *words: object) -> None:
-        variables = os.environ | {"CFLAGS": "-O0"}  # speeds up compiling gssapi, which has no wheel for Linux
+        variables = os.environ | {"CFLAGS": "-O0"}  # for gssapi on Linux and pyiceberg on 3.15, which have no wheels
         ran = subprocess.run([UV, *map(str, words)], env=variables, capture_output=True, text=True, check=False)
         assert ran.returncode == 0, ran.stderr
 

@@ -169,6 +169,8 @@ def test_each_extra_works_alone(project: Environment, servers: str, subtests: py
                 pytest.skip("gssapi is compiled against libkrb5-dev, which is not installed")
             if name == "django" and project.run("python -V").startswith("Python 3.11"):
                 pytest.skip("Django 6 needs Python 3.12")
+            if name == "cassandra" and project.run("python -V").startswith("Python 3.15"):
+                pytest.skip("cassandra-driver has no wheel for Python 3.15, and takes minutes to compile")
             project.install(name)
             imported = project.run(f"python imports.py only {extra.modules}").split()
             assert {f"ottla.{module}" for module in extra.modules.split()} <= set(imported)

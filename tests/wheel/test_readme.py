@@ -34,6 +34,7 @@ def test_the_event_the_job_and_the_query_print_what_is_shown(installed: Environm
     assert sorted(output.split()) == sorted(receipts.split())  # the jobs run concurrently
 
 
+@pytest.mark.lowest_on_each_python
 def test_the_first_record_is_read_back(installed: Environment) -> None:
     assert "`pip install .` is enough" in README
     port = free_port()
