@@ -3,13 +3,13 @@
 #   make run          build Ottla and show the demo
 #   make quick        lints and unit tests, in a minute
 #   make test         the Rust and Python tests, and SEEDS simulated clusters
-#   make test SLOW=1  also the longest tests and those that measure latency, as in CI
+#   make test SLOW=1  also the slow tests and those that measure latency, as in CI
 #   make simulation   200 simulated clusters, and planted bugs that they must find
 #   make check        formatters, types, lints, spelling and dependencies
 #   make docs         the documentation site and its examples; `make test-site` checks its search in a browser
 #   make coverage     line and branch coverage of the Python package; `make hooks` installs the pre-commit hooks
 #   make check-wheel  the installed wheel, on each of PYTHONS
-#   make test-wheel   the CLI, client, framework and Streams tests against that wheel, on the newest Python
+#   make test-wheel   the CLI, client, framework and Streams tests against that wheel on the newest Python, and tables on the oldest
 #   make release-wheels  the manylinux wheels for ARCHITECTURES and the source distribution, checked, in dist/
 #   make test-arm     the aarch64 wheel under QEMU; `make compile-macos` compiles and links for Apple Silicon
 #   make compat       other projects' clients; `make connect` real databases and other servers
@@ -36,7 +36,7 @@ SEEDS ?= 10
 SIMULATION_SEEDS ?= 200
 FUZZ_SECONDS ?= 300
 PYTEST_ARGS ?=
-TEST_WORKERS ?= 4
+TEST_WORKERS ?= 6
 COMPAT_WORKERS ?= 3
 BENCH_ARGS ?=
 PROFILE_ARGS ?=
@@ -84,7 +84,7 @@ test: announce-test $(NATIVE) $(TEST_DEPS)
 	@$(MAKE) --no-print-directory --jobs=4 test-rust $(if $(filter 0,$(SEEDS)),,test-simulation) test-python
 
 announce-test:
-	@echo "make test takes up to $(if $(SLOW),15,10) minutes on two cores, after the build of \`make run\`. \`make quick\` takes one."
+	@echo "make test takes about $(if $(SLOW),12,8) minutes on two cores, after the build of \`make run\`. \`make quick\` takes one."
 
 test-rust:
 	MAKEFLAGS= $(if $(SLOW),OTTLA_SIM_RUNS=20 $(CARGO_TEST),OTTLA_SIM_RUNS=10 $(CARGO_TEST) -- --skip recovery_crashes)
@@ -107,7 +107,12 @@ SLOWEST := --durations 15 --durations-min 1
 # A test that hangs prints the stacks of its threads and ends its process, and the summary names it.
 HANGS := -o faulthandler_timeout=600 -o faulthandler_exit_on_timeout=true --max-worker-restart 0
 
-test-python: $(NATIVE) $(TEST_DEPS)
+# Without cached bytecode, all workers would compile every module at the same time.
+.venv/.bytecode: $(TEST_DEPS) | $(NATIVE)
+	$(STEP) "Compiling the tests" $(BIN)/python -m pytest --collect-only -qq $(OURS)
+	@touch $@
+
+test-python: $(NATIVE) .venv/.bytecode
 	$(BIN)/python -m pytest -m "$(ORDINARY) and not alone" $(OURS) --numprocesses $(TEST_WORKERS) \
 	  $(SLOWEST) $(HANGS) $(PYTEST_ARGS) $(MAY_BE_NONE)
 	$(if $(SLOW),$(BIN)/python -m pytest -m "alone and not soak" $(OURS) $(SLOWEST) $(HANGS) $(PYTEST_ARGS) $(MAY_BE_NONE))
@@ -137,13 +142,16 @@ check-wheel: wheel $(TEST_DEPS) $(PYTHONS:%=.tools/python-%/bin/python)
 
 # `make test-wheel-3.12 WHEEL_TESTS=tests/broker` chooses another Python and other tests. SLOW=1 works here too.
 WHEEL_TESTS ?= tests/cli tests/client tests/frameworks tests/streams
+# These need pyarrow, DuckDB or pyiceberg, which the tests lack on Python 3.15.
+TABLE_TESTS := tests/client/integration/test_arrow.py tests/schemas/integration/test_tables.py
 test-wheel: test-wheel-$(lastword $(PYTHONS))
+	@$(MAKE) --no-print-directory test-wheel-$(firstword $(PYTHONS)) WHEEL_TESTS="$(TABLE_TESTS)" TEST_WORKERS=2
 
 test-wheel-%: wheel .tools/python-%/bin/python
 	@$(BIN)/uv venv --quiet --clear --python .tools/python-$*/bin/python .tools/test-$*
 	$(STEP) "Installing the wheel on Python $*" $(INSTALL) .tools/test-$* --group test $(WHEEL)
 	.tools/test-$*/bin/python -m pytest -m "$(ORDINARY) and not alone" --numprocesses $(TEST_WORKERS) \
-	  $(SLOWEST) $(HANGS) $(PYTEST_ARGS) $(WHEEL_TESTS)
+	  $(SLOWEST) $(HANGS) $(PYTEST_ARGS) $(WHEEL_TESTS) $(MAY_BE_NONE)
 	$(if $(SLOW),.tools/test-$*/bin/python -m pytest -m "alone and not soak" $(PYTEST_ARGS) $(WHEEL_TESTS) || [ $$? -eq 5 ])
 
 # Zig compiles the C code and links against an old glibc, so one host builds for every platform without a container.

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import logging
 import os
 import secrets
@@ -109,8 +110,20 @@ def kind(nodeid: str) -> str:
     return top if top in ORDER else "unit"
 
 
+@pytest.hookimpl(wrapper=True)
+def pytest_collection() -> Iterator[None]:
+    """Skip garbage collection during the imports, which create little garbage."""
+    gc.disable()
+    try:
+        return (yield)
+    finally:
+        gc.enable()
+
+
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    items.sort(key=lambda item: (*ORDER, "unit").index(kind(item.nodeid)))
+    """Start the long modules first, so that no worker is left with one at the end."""
+    slow = {item.path for item in items if item.get_closest_marker("slow")}
+    items.sort(key=lambda item: ((*ORDER, "unit").index(kind(item.nodeid)), item.path not in slow))
 
 
 class ByModule(LoadScopeScheduling):

@@ -94,7 +94,7 @@ def test_github_runs_every_step_of_the_script_and_nothing_else() -> None:
     assert job["strategy"]["matrix"] == {"target": listed.split()}
     assert [step for step in job["steps"] if "run" in step] == [{"run": ".ci/run ${{ matrix.target }}"}]
     assert not {"env", "if", "continue-on-error"} & {*job, *workflow("ci")}
-    assert [(name, words[0]) for name, words in ci_steps().items()] == [(name, name) for name in listed.split()]
+    assert {name: words[0] for name, words in ci_steps().items()} == {name: name for name in listed.split()}
 
 
 def test_every_job_that_runs_tests_has_the_same_container() -> None:
@@ -114,7 +114,7 @@ def test_every_test_is_selected_by_ci_or_by_the_nightly_run() -> None:
     """Collecting takes too long, so each file is tried with every combination of the markers that it names."""
     lines = commands(*nightly_targets()).union(*(commands(*words) for words in ci_steps().values()))
     # The tests of `make coverage` may fail.
-    selections = [Selection.parse(line) for line in lines if "-m pytest" in line and "--cov" not in line]
+    selections = [Selection.parse(line) for line in lines if re.search("-m pytest(?!.*(--cov|--collect-only))", line)]
     unselected = []
     for file in (ROOT / "tests").rglob("test_*.py"):
         named = {"soak", *re.findall(r"mark\.(\w+)", file.read_text())} & MARKERS  # a fixture can add `soak`

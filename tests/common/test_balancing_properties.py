@@ -6,6 +6,7 @@ from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from random import Random
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 from msgspec.structs import replace
@@ -61,6 +62,7 @@ def test_a_plan_keeps_factors_uses_all_racks_and_is_final(cluster: Cluster) -> N
     assert plan_moves(after, targets=racks, racks=racks) == []
 
 
+@pytest.mark.slow
 @given(clusters(is_uniform=True))
 def test_equal_partitions_end_even_with_the_fewest_copies(cluster: Cluster) -> None:
     loads, racks = cluster

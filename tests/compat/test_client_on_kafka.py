@@ -7,6 +7,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 from bench.servers import ApacheKafka
 from tests.compat.batteries import TOOLS
 
@@ -28,6 +30,7 @@ group.share.min.record.lock.duration.ms=1000
 """
 
 
+@pytest.mark.soak
 def test_the_same_tests_pass(tmp_path: Path) -> None:
     with ApacheKafka(tmp_path / "kafka", TOOLS / "java" / "lib", settings=SETTINGS) as kafka:
         ran = subprocess.run(

@@ -157,6 +157,7 @@ async def test_no_tls_where_there_is(kafka: SecureKafka) -> None:
     assert "expects TLS" in str(error)
 
 
+@pytest.mark.parametrize("anyio_backend", ["asyncio", pytest.param("trio", marks=pytest.mark.soak)])
 async def test_no_sasl_where_it_is_needed(kafka: SecureKafka) -> None:
     error = await failure(kafka.servers["SASL_PLAINTEXT"])
     assert "sasl_mechanism" in str(error)

@@ -57,7 +57,7 @@ def page() -> Iterator[Page]:
     assert not problems
 
 
-@pytest.fixture(params=["ottla", "kafka"])
+@pytest.fixture(params=["ottla", pytest.param("kafka", marks=pytest.mark.soak)])
 def servers(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[str]:
     topics = ("offsets.topic", "transaction.state.log", "share.coordinator.state.topic")
     settings = SETTINGS | {f"{topic}.num.partitions": "1" for topic in topics}

@@ -125,6 +125,7 @@ def draw(seed: int) -> tuple[str, str, list[Any], int]:
     return random.choice(HEADERS), random.choice(PATTERNS), random.choices(EVENTS, k=random.randint(15, 60)), seed
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("style", STYLES)
 def test_each_line_is_read_once(style: str) -> None:
     for seed in range(8):

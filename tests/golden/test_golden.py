@@ -18,6 +18,13 @@ from tests.golden.record import as_stored, expected, load
 PROBES = all_probes()
 
 
+def marks_of(area: str) -> list[pytest.MarkDecorator]:
+    """Mark the areas whose probes send a request for each wrong field, or for each pair of them."""
+    if area == "pairs":
+        return [pytest.mark.soak]
+    return [pytest.mark.slow] if area.startswith(("odd_", "malformed")) else []
+
+
 @pytest.fixture(scope="module")
 def lab(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Lab]:
     """A lab on a new broker, or on OTTLA_COMPAT_BOOTSTRAP (an Apache Kafka, to test the probes)."""
@@ -41,7 +48,7 @@ def prepared(lab: Lab) -> Lab:
     return lab
 
 
-@pytest.mark.parametrize("key", PROBES)
+@pytest.mark.parametrize("key", [pytest.param(key, marks=marks_of(probe.area)) for key, probe in PROBES.items()])
 def test_responses_match_kafka(lab: Lab, key: str) -> None:
     probe = PROBES[key]
     try:

@@ -118,6 +118,7 @@ def kept(topic: TopicState) -> tuple[float, ...]:
     )
 
 
+@pytest.mark.slow
 @settings(max_examples=200, deadline=None)
 @given(st.lists(st.tuples(PROJECTS, st.booleans(), st.integers(0, 6)), min_size=2, max_size=3))
 def test_successive_files_converge_and_lose_nothing_unasked(runs: list[tuple[Declared, bool, int]]) -> None:

@@ -28,6 +28,7 @@ DECODE = {"request": decode_request, "response": decode_response}
 SEEDS = st.integers(0, 2**32 - 1)
 
 
+@pytest.mark.slow
 @given(seed=SEEDS)
 @settings(max_examples=3, deadline=None)
 def test_encoded_messages_decode_identically_here_and_in_kio(seed: int) -> None:

@@ -54,6 +54,7 @@ def test_a_known_bug_is_caught_and_its_seed_named(bug: str) -> None:
     assert simulate(seed, "--count", "1", *condition).returncode == 0, "the seed fails without the bug too"
 
 
+@pytest.mark.soak
 def test_a_missed_wake_up_among_quiet_partitions_is_caught() -> None:
     options = "--count", "1", "--condition", "quiet_partitions"
     assert "missed wake-up on" in simulate(0, *options, "--bug", "missed_wake_up").stdout
@@ -62,7 +63,11 @@ def test_a_missed_wake_up_among_quiet_partitions_is_caught() -> None:
 
 @pytest.mark.seeds
 @pytest.mark.parametrize(
-    ("bug", "symptom"), [("unreplayed_commits", "fetched offset"), ("kept_grants", "committed after its removal")]
+    ("bug", "symptom"),
+    [
+        ("unreplayed_commits", "fetched offset"),
+        pytest.param("kept_grants", "committed after its removal", marks=pytest.mark.soak),
+    ],
 )
 def test_a_bug_in_the_offset_commits_of_the_data_plane_is_caught(bug: str, symptom: str) -> None:
     assert symptom in simulate(0, "--count", "20", "--bug", bug, "--until-failure").stdout
@@ -130,6 +135,7 @@ def test_a_bug_where_two_histories_meet_is_caught(bug: str, first_seed: int, sym
     pytest.fail(f"no seed shows {bug}")
 
 
+@pytest.mark.soak
 @pytest.mark.seeds
 @pytest.mark.parametrize(
     ("bug", "symptom"),

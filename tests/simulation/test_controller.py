@@ -48,6 +48,7 @@ def run_seeds(seeds: range, *, elr: bool) -> None:
         assert sum(map(len, world.acknowledged.values())) > 50
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("elr", [False, True])
 def test_nothing_acknowledged_is_lost_and_the_cluster_converges(elr: bool) -> None:
     run_seeds(range(SEEDS), elr=elr)

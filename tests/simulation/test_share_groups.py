@@ -192,6 +192,7 @@ def run_offsets(leader: SharePartition) -> list[int]:
     return [at for run in leader.runs() if run.member_id for at in range(run.first_offset, run.last_offset + 1)]
 
 
+@pytest.mark.slow
 @given(seed=st.integers(0, 2**32 - 1))
 @settings(max_examples=100, deadline=None)
 def test_every_record_is_finished_once(seed: int) -> None:

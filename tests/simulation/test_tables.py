@@ -29,6 +29,7 @@ def test_a_kill_at_every_step(tmp_path: Path) -> None:
         topic.check(location, [tables.by_polars], upsert=True, is_complete=False)
 
 
+@pytest.mark.slow
 @MODES
 def test_two_competing_writers(tmp_path: Path, upsert: bool) -> None:
     for topic in tables.compete(tmp_path, 0, upsert=upsert, steps=20):

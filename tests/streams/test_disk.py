@@ -17,6 +17,7 @@ from tests.streams.compare import cases
 from tests.streams.neutral import Case, run
 
 
+@pytest.mark.slow
 def test_topologies_have_the_results_of_the_test_driver(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     databases: list[TaskDatabase] = []
 

@@ -17,6 +17,7 @@ EXAMPLES = Path(__file__).parents[2] / "examples"
 TIMEOUT_S = 60
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "source", "records", "target", "results"),
     [

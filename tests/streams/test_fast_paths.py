@@ -162,6 +162,7 @@ def load(kind: str) -> StreamsBuilder:
     return builder
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 @pytest.mark.parametrize("kind", ["stateless", "count", "sum", "cogroup", "tumbling", "hopping", "sessions", "join"])
 def test_runs_and_flushed_columns_have_the_results_of_single_records(

@@ -140,6 +140,7 @@ def test_an_evicted_member_does_not_repeat_the_work_of_another(lab: Lab) -> None
     assert len(found) == 2
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("snapshot", ["fresh", "old", "of a deleted changelog", "corrupted", "corrupted inside"])
 def test_only_a_usable_snapshot_avoids_reading_the_changelog(lab: Lab, snapshot: str) -> None:
     keys, counts = lab.topic("keys", 1), lab.topic("counts")

@@ -139,6 +139,7 @@ def test_tables_with_different_key_schemas_and_versions_are_joined(setup: Setup)
         assert rows(streams, "all") == expected
 
 
+@pytest.mark.slow
 def test_a_rekeyed_stream_follows_the_writer_of_its_table(setup: Setup) -> None:
     clicks, customers, out = (setup.lab.topic(name, 3) for name in ("clicks", "customers", "out"))
     setup.capture(customers, {n: f"c{n}" for n in range(30)})

@@ -134,6 +134,7 @@ def test_wrong_types_stop_the_topology() -> None:
             driver.create_input_topic(names).pipe_input(None, "x")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("converter", ["avro", "json-with-schemas"])
 def test_the_revenue_of_captured_tables(broker: EmbeddedBroker, lab: Lab, converter: str) -> None:
     orders = Topic(lab.topic("orders", 3), Change[OrderRow], key=int)
@@ -149,6 +150,7 @@ def test_the_revenue_of_captured_tables(broker: EmbeddedBroker, lab: Lab, conver
         until(lambda: {one.key: one.value for one in broker.records(totals, read_committed=True)} == expected)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("converter", ["avro", "protobuf", "json", "json-with-schemas"])
 def test_a_stream_finds_captured_rows_or_stops(broker: EmbeddedBroker, lab: Lab, converter: str) -> None:
     orders = Topic(lab.topic("orders", 3), OrderRow, key=str)

@@ -59,6 +59,7 @@ def run_shop(folder: Path, *, orders: int, seed: int, is_restored: bool) -> None
 
 
 @pytest.mark.light
+@pytest.mark.slow
 def test_a_short_day(tmp_path: Path) -> None:
     run_shop(tmp_path, orders=2_000, seed=0, is_restored=True)
 

@@ -48,6 +48,7 @@ def corrupted(draw: st.DrawFn) -> bytes:
     return bytes(content[: draw(st.integers(0, len(content)))] if draw(st.booleans()) else content)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", DECODERS)
 @given(key=corrupted(), value=corrupted())
 @settings(max_examples=100, deadline=None)

@@ -7,6 +7,7 @@ import uuid
 from collections import Counter
 from dataclasses import dataclass, field
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from msgspec.structs import replace
@@ -99,6 +100,7 @@ def check_least_squares(members: dict[str, MemberSpec], found: dict[str, Target]
         assert all(load[giver] <= load[taker] + 1 for taker in reach[giver])
 
 
+@pytest.mark.slow
 @settings(max_examples=300, deadline=None)
 @given(any_group)
 def test_every_assignor_gives_each_partition_to_one_subscriber(group: tuple[Cluster, dict[str, MemberSpec]]) -> None:
@@ -107,6 +109,7 @@ def test_every_assignor_gives_each_partition_to_one_subscriber(group: tuple[Clus
         check_complete(cluster, members, assign(members, cluster))
 
 
+@pytest.mark.slow
 @settings(max_examples=300, deadline=None)
 @given(any_group, changes, st.data())
 def test_uniform_balances_any_previous_assignment_and_converges(
@@ -140,6 +143,7 @@ def test_uniform_balances_any_previous_assignment_and_converges(
         assert assign_uniform(members, cluster) == found, "an assignment that is as good as can be stays"
 
 
+@pytest.mark.slow
 @settings(max_examples=300, deadline=None)
 @given(groups(is_homogeneous=True), st.integers(0, 3), st.integers(0, 3))
 def test_uniform_moves_no_more_than_it_must(
@@ -162,6 +166,7 @@ def test_uniform_moves_no_more_than_it_must(
     assert kept == sum(min(n, quota + (i < extra)) for i, n in enumerate(had))
 
 
+@pytest.mark.slow
 @settings(max_examples=200, deadline=None)
 @given(groups(is_homogeneous=False))
 def test_uniform_moves_nothing_when_a_member_without_subscriptions_joins(
@@ -192,6 +197,7 @@ def test_uniform_prefers_the_rack_where_the_replicas_are() -> None:
             assert members[member_id].rack_id in cluster.racks_of(*at)
 
 
+@pytest.mark.slow
 @settings(max_examples=200, deadline=None)
 @given(any_group)
 def test_range_assigns_ranges_in_a_consistent_member_order(group: tuple[Cluster, dict[str, MemberSpec]]) -> None:

@@ -114,6 +114,7 @@ def census(root: object) -> Counter[str]:
     return found
 
 
+@pytest.mark.slow
 def test_no_python_object_grows_with_the_names_that_were_used() -> None:
     rounds = 30
     topics = "offsets.topic", "transaction.state.log", "share.coordinator.state.topic"

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import uuid
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -147,6 +148,7 @@ def test_any_bytes_are_decoded_as_a_record_or_rejected(kind: int, version: int, 
         assert decode_record(encode_record(record)) == record
 
 
+@pytest.mark.slow
 @settings(max_examples=200)
 @given(records=histories())
 def test_a_snapshot_rebuilds_the_image(records: list[MetadataRecord]) -> None:
@@ -156,6 +158,7 @@ def test_a_snapshot_rebuilds_the_image(records: list[MetadataRecord]) -> None:
     assert list(image_of(snapshot).records()) == snapshot
 
 
+@pytest.mark.slow
 @settings(max_examples=200)
 @given(records=histories(), data=st.data())
 def test_the_image_does_not_depend_on_how_the_history_is_split_into_deltas(
@@ -169,6 +172,7 @@ def test_the_image_does_not_depend_on_how_the_history_is_split_into_deltas(
     assert list(first.records()) == kept, "the base changed under its reader"
 
 
+@pytest.mark.slow
 @settings(max_examples=200)
 @given(records=histories(), data=st.data())
 def test_a_delta_names_everything_that_differs(records: list[MetadataRecord], data: st.DataObject) -> None:
@@ -190,6 +194,7 @@ def test_a_delta_names_everything_that_differs(records: list[MetadataRecord], da
             assert broker_id in delta.changed_brokers
 
 
+@pytest.mark.slow
 @settings(max_examples=200)
 @given(records=histories(), data=st.data())
 def test_the_difference_of_two_images_transforms_one_into_the_other(

@@ -45,6 +45,7 @@ def test_an_invalid_client_file_is_reported_without_its_secrets(client_file: Pat
     assert "SECR" not in ran.stderr
 
 
+@pytest.mark.slow
 def test_migrate_sends_the_targets_credentials_to_no_other_cluster(client_file: Path, tmp_path: Path) -> None:
     """Both brokers would reject a login."""
     client_file.write_text("security.protocol=SASL_PLAINTEXT\nsasl.mechanism=PLAIN\nsasl.username=a\nsasl.password=b")
@@ -56,6 +57,7 @@ def test_migrate_sends_the_targets_credentials_to_no_other_cluster(client_file: 
     assert ran.returncode == 0, ran.stderr
 
 
+@pytest.mark.slow
 def test_a_port_in_use_is_reported(broker: EmbeddedBroker, tmp_path: Path) -> None:
     (file := tmp_path / "c.yaml").write_text(
         f"worker: {{bootstrap.servers: '{UNREACHABLE}'}}\n"  # the -b option overrides this

@@ -91,6 +91,7 @@ cluster_up.run(brokers=1, port=0, data_dir=pathlib.Path("data"), secure=False, s
     assert (done.stdout.splitlines()[-1], done.stderr) == (b"stopping ...", b"")
 
 
+@pytest.mark.slow
 def test_the_nodes_get_the_settings_of_the_command(tmp_path: Path) -> None:
     command = [*OTTLA, "cluster", "up", "--brokers", "1", "--port", "0", "--data-dir", str(tmp_path / "data")]
     command += ["--secure", "--set", f"ottla.remote.storage.url=file://{tmp_path}/bucket"]
@@ -106,6 +107,7 @@ def test_the_nodes_get_the_settings_of_the_command(tmp_path: Path) -> None:
     assert b"sets inter.broker.listener.name itself" in replaced.stderr
 
 
+@pytest.mark.slow
 def test_a_killed_node_takes_no_partition_offline(tmp_path: Path) -> None:
     command = [*OTTLA, "cluster", "up", "--port", "0", "--data-dir", str(tmp_path / "data")]
     for topic in "offsets.topic", "transaction.state.log", "share.coordinator.state.topic":

@@ -9,6 +9,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 from ottla.cli.sample_logs import write_sample_logs
 from ottla.testing.broker import BrokerProcess
 
@@ -40,6 +42,7 @@ def test_both_groups_are_proven_to_have_read_everything(tmp_path: Path) -> None:
     }
 
 
+@pytest.mark.slow
 def test_suggested_next_commands_work_verbatim(data_dir: Path) -> None:
     printed = demo(path="/usr/bin:/bin")
     assert len(re.findall(r"^proven .* 3,000 of 3,000 records read, each once", printed, re.MULTILINE)) == 2

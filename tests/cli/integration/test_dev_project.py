@@ -142,6 +142,7 @@ def dev(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Dev]:
             production.accept()
 
 
+@pytest.mark.slow
 def test_a_project_runs_and_follows_its_edits(dev: Dev, subtests: pytest.Subtests) -> None:
     """One test, because the steps share a stack and build on each other."""
     for step in (

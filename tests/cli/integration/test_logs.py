@@ -44,6 +44,7 @@ COMMANDS = (
 )
 
 
+@pytest.mark.soak
 def test_every_command_follows_the_level_and_the_format_in_the_environment(tmp_path: Path) -> None:
     (tmp_path / "application.py").write_text(APPLICATION)
     (tmp_path / "lines.properties").write_text(CONNECTOR)

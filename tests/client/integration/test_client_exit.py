@@ -78,6 +78,7 @@ def stored(broker: EmbeddedBroker, topic: str, *, read_committed: bool = False) 
     return "".join(sorted(record.value.decode() for record in broker.records(topic, read_committed=read_committed)))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("ending", "status", "last_line"),
     [

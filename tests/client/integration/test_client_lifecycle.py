@@ -143,6 +143,7 @@ else:
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["asyncio", "trio", "sync"])
 def test_sigterm_finishes_handlers_commits_and_leaves(broker: EmbeddedBroker, kind: str) -> None:
     topic = create(broker, 500)

@@ -21,6 +21,7 @@ def check(seeds: range, directory: Path) -> None:
         assert not found, "\n".join([case.describe(), *found])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("first", range(0, 80, 20))
 def test_tables_equal_their_queries(first: int, tmp_path: Path) -> None:
     check(range(first, first + 20), tmp_path)

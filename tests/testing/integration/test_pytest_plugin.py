@@ -118,7 +118,7 @@ def test(ottla_broker):
     assert "inspector.py" not in output, "the traceback ends in the test"
 
 
-@pytest.mark.slow
+@pytest.mark.soak
 def test_a_hundred_tests_take_seconds(tmp_path: Path) -> None:
     """The goal is 5 s on two idle cores. The host may be busy, so this measures the process's CPU time."""
     code = """

@@ -39,6 +39,7 @@ def serving(directory: Path, variables: Mapping[str, str]) -> Iterator[Path]:
     assert process.returncode == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_quorum", [True, False], ids=["apache", "confluent-with-zookeeper"])
 def test_the_cluster_id_is_taken_and_then_enforced(tmp_path: Path, has_quorum: bool) -> None:
     inside, outside, controller = free_ports(3)

@@ -8,6 +8,8 @@ import urllib.request
 from contextlib import ExitStack
 from pathlib import Path
 
+import pytest
+
 from ottla.testing.broker import BrokerProcess
 from ottla.testing.cluster import free_ports
 from tests.kit.operating import create, partition
@@ -50,6 +52,7 @@ def launch(stack: ExitStack, *nodes: Node) -> None:
         stack.callback(node.kill)
 
 
+@pytest.mark.slow
 def test_the_pages_are_served_while_a_node_waits_for_its_quorum(tmp_path: Path) -> None:
     voters = dict(enumerate(free_ports(3), 1))
     first, second = Node(tmp_path, 1, "broker,controller", voters), Node(tmp_path, 2, "controller", voters)
@@ -69,6 +72,7 @@ def test_the_pages_are_served_while_a_node_waits_for_its_quorum(tmp_path: Path) 
             second.wait_readiness(503, "no controller is active")
 
 
+@pytest.mark.slow
 def test_a_restarted_broker_is_ready_once_it_is_in_the_isr(tmp_path: Path) -> None:
     voters = {1: free_ports(1)[0]}
     nodes = [Node(tmp_path, 1, "broker,controller", voters), *(Node(tmp_path, n, "broker", voters) for n in (2, 3))]

@@ -48,6 +48,7 @@ def fill(producer: Producer[Any, Any], queue: str, delays_ms: tuple[int, ...] = 
     return count
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "settings",
     [

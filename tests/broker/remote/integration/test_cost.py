@@ -17,6 +17,7 @@ from tests.kit.buckets import LATEST_TIERED, TIERED, bucket_settings, consume, l
 from tests.kit.waiting import wait_until
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("count", [150, pytest.param(1106, marks=pytest.mark.soak)])
 def test_small_objects_are_merged(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, count: int) -> None:
     get, keys = DirectoryStore.get, list[str]()
@@ -48,6 +49,7 @@ def test_small_objects_are_merged(tmp_path: Path, monkeypatch: pytest.MonkeyPatc
     assert sum(folder.name in key for key in keys) <= 50
 
 
+@pytest.mark.slow
 def test_compactions_wait_for_each_other_and_not_for_the_interval(tmp_path: Path) -> None:
     settings = bucket_settings(tmp_path, remote_log_manager_task_interval_ms="3600000")
     with ottla.embedded(settings=settings) as broker, Producer(broker.bootstrap_servers) as producer:
@@ -101,6 +103,7 @@ def test_the_greatest_timestamp_is_that_of_a_record_that_still_exists(batches: s
             assert listed(broker.admin, topic, MAX_TIMESTAMP) == offset
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("storage", ["diskless", "local"])
 def test_commits_of_unchanged_offsets_cost_few_requests(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, storage: str

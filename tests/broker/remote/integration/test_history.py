@@ -60,6 +60,7 @@ def assert_restorable(directory: Path, settings: Mapping[str, str]) -> None:
         assert [record.value for record in broker.records("orders")] == RECORDS
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("snapshots", ["intact", "corrupt", "lost"])
 def test_an_empty_node_does_not_start(tmp_path: Path, bucket: Path, settings: dict[str, str], snapshots: str) -> None:
     write_orders(tmp_path / "lost", settings)
@@ -238,6 +239,7 @@ def test_an_empty_node_joins_a_live_quorum_but_an_empty_quorum_does_not_start(
     assert_restorable(tmp_path / "restored", settings)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("state", ["empty", "older", "empty and longer", "a snapshot"])
 def test_running_brokers_stop_if_their_controller_returns_with_other_metadata(
     tmp_path: Path, bucket: Path, settings: dict[str, str], monkeypatch: pytest.MonkeyPatch, state: str

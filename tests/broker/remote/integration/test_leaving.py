@@ -144,6 +144,7 @@ def test_the_deletion_of_the_objects_resumes_after_a_restart(
             alter(broker.admin, {"ottla.tiering.epoch": "0"})
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_hasty", [False, True], ids=["after the deletion", "at once"])
 def test_a_new_replica_gets_the_records_before_the_bucket_loses_them(
     bucket: Path, settings: dict[str, str], is_hasty: bool
@@ -195,6 +196,7 @@ def test_a_compacted_topic_keeps_its_keys_and_its_compaction(bucket: Path, setti
         wait_until(lambda: [pair for pair in table(broker) if pair[1] is not None] == kept)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("configs", [DISKLESS, TIERED | {"segment.ms": "1"}], ids=["diskless", "tiered"])
 def test_a_fenced_cluster_changes_nothing_that_a_restore_uses(
     tmp_path: Path,

@@ -64,7 +64,7 @@ def wait_counted(servers: str, count: int) -> list[int]:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("is_lost", [False, True], ids=["latest", "at"])
+@pytest.mark.parametrize("is_lost", [False, pytest.param(True, marks=pytest.mark.soak)], ids=["latest", "at"])
 def test_a_schema_id_is_not_issued_twice(tmp_path: Path, is_lost: bool) -> None:
     settings = {"ottla.remote.storage.url": f"file://{tmp_path}/bucket", "transaction.state.log.num.partitions": "1"}
     with ExitStack() as stack, ExitStack() as first_registry:

@@ -80,6 +80,7 @@ def end_of_epoch(port: int, topic: str, epoch: int) -> int:
         return int(send().topics[0].partitions[0].end_offset)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("configs", [DISKLESS, TIERED | {"segment.ms": "1"}], ids=["diskless", "tiered"])
 def test_transactions_survive_epochs_that_rose_just_before(tmp_path: Path, configs: dict[str, str]) -> None:
     settings = rare_uploads(tmp_path / "bucket")
@@ -129,6 +130,7 @@ def test_a_decided_commit_is_completed(tmp_path: Path, monkeypatch: pytest.Monke
         assert new.admin.offsets.committed("readers", None)[ORDERS].offset == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("at", [False, True], ids=["latest", "at"])
 def test_lost_epochs_end_with_the_shared_past(tmp_path: Path, at: bool) -> None:
     settings = rare_uploads(tmp_path / "bucket")
@@ -188,6 +190,7 @@ def test_a_dry_run_reports_the_losses_and_writes_nothing(tmp_path: Path, command
         assert new.admin.offsets.committed("counter", None)[ORDERS].offset == 3
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("configs", [DISKLESS, TIERED | {"segment.ms": "1"}], ids=["diskless", "tiered"])
 def test_at_cuts_by_arrival_and_keeps_the_offsets_of_active_groups(tmp_path: Path, configs: dict[str, str]) -> None:
     bucket = tmp_path / "bucket"

@@ -138,6 +138,7 @@ def committed(admin: Admin, offset: int, leader_epoch: int, at: TopicPartition =
     return admin.offsets.committed("readers", None)[at].offset
 
 
+@pytest.mark.slow
 def test_a_position_of_a_lost_history_is_lowered_to_its_fork(tmp_path: Path) -> None:
     settings = restored_with_lost_tail(tmp_path)
     with ottla.embedded(tmp_path / "new", settings=settings) as new:
@@ -181,6 +182,7 @@ def test_a_coordinator_without_the_partition_lowers_a_position_too(tmp_path: Pat
         assert [committed(new.admin, 5, epoch) for epoch in (0, 100_000)] == [0, 5]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("assignors", [None, ["range"]], ids=["consumer", "classic"])
 def test_old_members_are_removed_also_without_a_lowered_offset(tmp_path: Path, assignors: list[str] | None) -> None:
     """They may have read a lost tail since the last commit that the bucket has, and would commit its end."""

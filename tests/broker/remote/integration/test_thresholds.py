@@ -20,6 +20,7 @@ LOWERED = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("configs", [TIERED, DISKLESS], ids=["tiered", "diskless"])
 def test_every_record_is_read_from_the_bucket_after_each_kill(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, configs: dict[str, str]

@@ -198,6 +198,7 @@ def test_a_corrupt_object_is_never_served(
         assert wait_until(lambda: consumer.poll(50))[0].value == numbered(1)[0]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("role", ["leader", "follower"])
 def test_a_reader_gets_an_error_while_the_manifest_is_unavailable(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, role: str

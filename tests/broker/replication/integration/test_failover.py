@@ -173,6 +173,7 @@ def test_an_isolated_broker_closes_its_connections(tmp_path: Path) -> None:
             wire.receive_frame()
 
 
+@pytest.mark.slow
 def test_a_new_controller_fences_no_broker_whose_client_address_refuses_connections(tmp_path: Path) -> None:
     """As in a container that advertises `localhost` and a published port."""
     cluster = LocalCluster(tmp_path, brokers=2, controllers=1, settings=PATIENT)

@@ -154,6 +154,7 @@ def test_a_leader_whose_log_fails_transfers_leadership_and_returns(cluster: Loca
     wait_until(lambda: partition(one, "failing").leader_id == 1)
 
 
+@pytest.mark.slow
 def test_every_broker_shows_a_sole_replica_on_a_lost_disk_as_offline(tmp_path: Path) -> None:
     with LocalCluster(tmp_path, brokers=2, controllers=1, settings=PATIENT) as pair:
         wait_formed(pair)

@@ -175,6 +175,7 @@ def test_a_secret_is_changed_and_audited_but_never_shown(site: Site) -> None:
     assert not re.search("hidden|unguessable", described(site) + site.log())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("listener", ["LOGIN", "CONTROLLER"])
 @pytest.mark.parametrize("count", [60, pytest.param(3_000, marks=pytest.mark.soak)])
 def test_mangled_logins_gain_no_access_and_break_nothing(site: Site, listener: str, count: int) -> None:

@@ -137,6 +137,7 @@ def test_a_restart_keeps_all_data(data_dir: Path, ending: str) -> None:
         assert again.partitions[0].leader_epoch > topic.partitions[0].leader_epoch
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("ending", ["terminate", "kill"])
 def test_nothing_acknowledged_is_lost_when_the_broker_dies_under_load(data_dir: Path, ending: str) -> None:
     broker = BrokerProcess(data_dir).start()

@@ -109,6 +109,7 @@ def test_a_full_disk_recovers_while_groups_keep_committing(small_disk: Path) -> 
         committing.stop()
 
 
+@pytest.mark.slow
 def test_a_broker_starts_on_a_full_disk_and_serves_its_data(small_disk: Path) -> None:
     """Other processes filled the disk while the broker was down, or crashed the broker by doing so."""
     broker = BrokerProcess(small_disk / "data")
@@ -158,6 +159,7 @@ def test_connections_do_not_exhaust_the_descriptors_that_logs_need(tmp_path: Pat
     assert 'limit="open files"' in broker.output_path.read_text()
 
 
+@pytest.mark.slow
 def test_a_fetch_of_more_partitions_than_descriptors_reads_them_all_without_an_error(tmp_path: Path) -> None:
     count = 1000
     with BrokerProcess(tmp_path / "data") as broker, Wire(broker.port) as wire:
@@ -181,6 +183,7 @@ def test_a_fetch_of_more_partitions_than_descriptors_reads_them_all_without_an_e
         assert not unread
 
 
+@pytest.mark.slow
 def test_consumers_that_do_not_read_their_responses_leave_descriptors_for_the_others(tmp_path: Path) -> None:
     count, limit = 600, 2400
     with BrokerProcess(tmp_path / "data") as broker, Wire(broker.port) as wire, contextlib.ExitStack() as stalled:
@@ -256,6 +259,7 @@ def with_foreign_files(data_dir: Path) -> None:
         (data_dir / name).mkdir()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "spoil",
     [
@@ -300,6 +304,7 @@ def test_missing_records_are_reported(whole: Path, tmp_path: Path) -> None:
     assert broker.output_path.read_text().count("partition_recreated_empty topic=topic partition=0") == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("end", "reported"), [("terminate", "ERROR partition_recreated_empty"), ("kill", "WARNING partition_not_found")]
 )

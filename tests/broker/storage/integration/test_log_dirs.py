@@ -142,6 +142,7 @@ def test_partitions_on_an_unmounted_disk_are_not_recreated(disks: Disks, is_clea
             check_that_all_is_there(wire, placed)
 
 
+@pytest.mark.slow
 def test_a_coordinator_on_a_dead_disk_is_unavailable(disks: Disks) -> None:
     groups = [f"group-{n}" for n in range(20)]
     broker = BrokerProcess(
@@ -176,6 +177,7 @@ def test_a_coordinator_on_a_dead_disk_is_unavailable(disks: Disks) -> None:
             assert set(find(wire).values()) == {ErrorCode.NONE}
 
 
+@pytest.mark.slow
 def test_swapped_directories_are_rejected(disks: Disks, tmp_path: Path) -> None:
     """Without its metadata, the broker would know no topic and treat all partitions as strays."""
     broker = disks.broker
@@ -200,6 +202,7 @@ def test_swapped_directories_are_rejected(disks: Disks, tmp_path: Path) -> None:
         assert "stray" not in disks.log()
 
 
+@pytest.mark.slow
 def test_a_dedicated_metadata_directory_belongs_to_one_broker(disks: Disks, tmp_path: Path) -> None:
     settings = {"metadata.log.dir": str(tmp_path / "m")}
     broker, other = (BrokerProcess(tmp_path / name, settings=settings) for name in ("c", "d"))
@@ -218,6 +221,7 @@ def test_a_dedicated_metadata_directory_belongs_to_one_broker(disks: Disks, tmp_
             broker.start()
 
 
+@pytest.mark.slow
 def test_a_topic_recreated_while_its_disk_was_offline_is_the_new_one(disks: Disks) -> None:
     """The old topic becomes a stray when its disk returns, as in Kafka. No partition is in two directories."""
     broker = disks.broker
@@ -273,6 +277,7 @@ def test_startup_fails_without_the_metadata(disks: Disks) -> None:
                 assert wire.values(topic) == [topic.encode()]
 
 
+@pytest.mark.slow
 def test_a_partition_that_was_moved_to_another_directory_is_found_there(disks: Disks) -> None:
     broker = disks.broker
     with broker, Wire(broker.port) as wire:

@@ -265,6 +265,7 @@ def test_topics_are_created_and_deleted_while_a_disk_stalls(tmp_path: Path, slow
             assert wire.produce_batch(f"new-{number}", batch).error_code is ErrorCode.NONE
 
 
+@pytest.mark.slow
 def test_shutdown_completes_while_a_disk_stalls(tmp_path: Path, slow_disk: StallingDisk) -> None:
     """Other directories close cleanly. The stalled one is not marked clean, and keeps its acknowledged data."""
     fast, slow = tmp_path / "data", slow_disk.path / "data"
@@ -308,6 +309,7 @@ def test_shutdown_completes_while_a_disk_stalls(tmp_path: Path, slow_disk: Stall
                 assert len(values) >= len(thread.waits_s) > 0
 
 
+@pytest.mark.soak
 def test_shutdown_completes_while_the_metadata_disk_stalls(tmp_path: Path, slow_disk: StallingDisk) -> None:
     """The metadata log is in the first directory. The other directory is still shut down cleanly."""
     fast, slow = tmp_path / "data", slow_disk.path / "data"
