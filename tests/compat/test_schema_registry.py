@@ -85,7 +85,6 @@ def test_serializers_log_in_over_https(tmp_path: Path) -> None:
         "ssl.keystore.location": authority.issue("registry"),
         "authentication.method": "BASIC",
         "authentication.realm": "SR",
-        "authentication.roles": "developer",
         "java.security.auth.login.config": str(tmp_path / "jaas"),
         "oauthbearer.jwks.endpoint.url": (tmp_path / "jwks").as_uri(),
     }

@@ -5,7 +5,6 @@ from __future__ import annotations
 from pathlib import Path
 
 from ottla.broker.config import BROKER_KEYS, UpdateMode
-from ottla.broker.config.protection import _MISSING
 from ottla.testing.broker import BrokerProcess
 from tests.kit.commands import Ottla, ottla
 from tests.kit.waiting import wait_until
@@ -18,7 +17,7 @@ def test_each_key_is_named(ottla: Ottla, data_dir: Path) -> None:
     changes = [
         ("broker", "1", key.name, key.default or "x")
         for key in BROKER_KEYS.values()
-        if not key.honoured and key.mode is not UpdateMode.READ_ONLY and key.name not in _MISSING
+        if not key.honoured and key.mode is not UpdateMode.READ_ONLY
     ]
     assert len(changes) > 30
     changes += [

@@ -317,12 +317,12 @@ SECURITY_KEYS: Final[tuple[ConfigKey, ...]] = (
         MEDIUM,
         "The class that retrieves a token.",
     ),
-    unused(
+    key(
         "sasl.oauthbearer.jwt.validator.class",
         CLASS,
         "org.apache.kafka.common.security.oauthbearer.DefaultJwtValidator",
         MEDIUM,
-        "The class that validates a token.",
+        "The class that validates a token; only Kafka's own are accepted.",
     ),
     key("sasl.oauthbearer.scope", STRING, None, MEDIUM, "The scope to request with a token."),
     key("sasl.oauthbearer.scope.claim.name", STRING, "scope", LOW, "The claim that holds the scope."),
@@ -334,7 +334,7 @@ SECURITY_KEYS: Final[tuple[ConfigKey, ...]] = (
         MEDIUM,
         "The URL of the identity provider's token endpoint.",
     ),
-    unused("sasl.server.callback.handler.class", CLASS, None, MEDIUM, "The SASL server callback handler class."),
+    key("sasl.server.callback.handler.class", CLASS, None, MEDIUM, "Only Kafka's own handlers are accepted."),
     key("sasl.server.max.receive.size", INT, "524288", MEDIUM, "Maximum size of a SASL message before authentication."),
     key(
         "security.inter.broker.protocol",
@@ -344,7 +344,7 @@ SECURITY_KEYS: Final[tuple[ConfigKey, ...]] = (
         "Security protocol between brokers, if inter.broker.listener.name is not set.",
         valid=one_of("PLAINTEXT", "SSL", "SASL_PLAINTEXT", "SASL_SSL"),
     ),
-    unused("security.providers", STRING, None, LOW, "Java security providers."),
+    key("security.providers", STRING, None, LOW, "Java security providers; none is supported."),
     unused(
         "ssl.allow.dn.changes",
         BOOLEAN,
@@ -394,7 +394,7 @@ SECURITY_KEYS: Final[tuple[ConfigKey, ...]] = (
         "The algorithm that verifies a server's host name against its certificate; empty disables it.",
         mode=PER_BROKER,
     ),
-    unused("ssl.engine.factory.class", CLASS, None, LOW, "The class that creates TLS engines.", mode=PER_BROKER),
+    key("ssl.engine.factory.class", CLASS, None, LOW, "Only Kafka's own TLS engine is accepted.", mode=PER_BROKER),
     key("ssl.key.password", PASSWORD, None, MEDIUM, "Password of the private key.", mode=PER_BROKER),
     unused("ssl.keymanager.algorithm", STRING, "SunX509", MEDIUM, "Algorithm of the key manager.", mode=PER_BROKER),
     key("ssl.keystore.certificate.chain", PASSWORD, None, MEDIUM, "The certificate chain, in PEM.", mode=PER_BROKER),
@@ -431,9 +431,9 @@ SECURITY_KEYS: Final[tuple[ConfigKey, ...]] = (
         "The TLS version with which the TLS context is created.",
         mode=PER_BROKER,
     ),
-    unused("ssl.provider", STRING, None, MEDIUM, "The library's TLS provider.", mode=PER_BROKER),
+    key("ssl.provider", STRING, None, MEDIUM, "Only Java's default provider is accepted.", mode=PER_BROKER),
     unused("ssl.secure.random.implementation", STRING, None, LOW, "Source of randomness for TLS.", mode=PER_BROKER),
-    unused("ssl.trustmanager.algorithm", STRING, "PKIX", MEDIUM, "Algorithm of the trust manager.", mode=PER_BROKER),
+    key("ssl.trustmanager.algorithm", STRING, "PKIX", MEDIUM, "PKIX or SunX509; both act as PKIX.", mode=PER_BROKER),
     key(
         "ssl.truststore.certificates", PASSWORD, None, MEDIUM, "Certificates that are trusted, in PEM.", mode=PER_BROKER
     ),
