@@ -16,7 +16,7 @@
 #   make soak         the tests that CI has no time for, and CI's Python tests on each of PYTHONS; takes hours
 #   make test-portable  all Python tests with the fallbacks for macOS; `make test-upgrade` from PREVIOUS_RELEASE
 #   make test-deploy  the image, the compose files and the chart, as root
-#   make bench        loads on Ottla and on Apache Kafka; `make profile` draws flame graphs
+#   make bench        the release wheel, or BENCH_WHEEL, against its peers, into docs/performance.md; `make profile` draws flame graphs
 #   make fuzz         each fuzzer for FUZZ_SECONDS
 #
 # `.ci/run` has the targets and variables of CI, and .github/workflows/nightly.yml those of the nightly run.
@@ -62,7 +62,7 @@ FIRST_SEED := $(or $(SOAK_SEED),0)
 SOAK_PARTS := soak-rust soak-simulation soak-broker soak-python soak-compat soak-systems soak-shop soak-wheel soak-platforms
 
 .PHONY: run quick test announce-test test-rust test-simulation simulation test-python check wheel check-wheel test-wheel compat compat-tools \
-  connect connect-light connect-tools connect-demo object-storage-demo bench profile soak test-portable test-upgrade test-deploy fuzz docs test-site \
+  connect connect-light connect-tools connect-demo object-storage-demo bench bench-tools profile soak test-portable test-upgrade test-deploy fuzz docs test-site \
   release-wheels release-sdist test-arm compile-macos coverage hooks fmt clean $(SOAK_PARTS)
 
 run: $(NATIVE)
@@ -264,15 +264,33 @@ connect-demo: $(NATIVE) $(TEST_DEPS)
 object-storage-demo: $(NATIVE)
 	$(BIN)/python examples/object_storage.py
 
-bench: compat-tools .venv/.group-bench
-	$(MAKE) --no-print-directory PROFILE=release .venv/.native-release
-	$(BIN)/python -m bench --jars .tools/java/lib $(BENCH_ARGS)
+# The wheel and the peers have their own environments, so that .venv stays as it is.
+BENCH_WHEEL ?=
+QUIX_VERSION := 3.28.1
+
+bench: bench-tools
+	$(if $(BENCH_WHEEL),,$(MAKE) --no-print-directory PROFILE=release wheel)
+	@$(BIN)/uv venv --quiet --clear --python $(BIN)/python .tools/bench
+	$(STEP) "Installing the wheel and its peers" $(INSTALL) .tools/bench --compile-bytecode --group bench \
+	  "$$(ls $(or $(BENCH_WHEEL),$(DIST)/release/*.whl))[celery,connect,iceberg,registry,sql]"
+	.tools/bench/bin/python -m bench $(BENCH_ARGS)
+
+bench-tools: .tools/bench-quix/.done-$(QUIX_VERSION)
+	@test -e .tools/java/.done || $(MAKE) --no-print-directory compat-tools
+	tests/systems/install.sh redis
+
+# Quix Streams pins another version of confluent-kafka.
+.tools/bench-quix/.done-%: | $(BIN)/uv
+	@$(BIN)/uv venv --quiet --clear --python $(BIN)/python $(@D)
+	$(STEP) "Installing Quix Streams" $(BIN)/uv pip install --python $(@D) quixstreams==$*
+	@touch $@
 
 # Needs Linux's `perf` on the host. The inferno crate draws the graphs.
-profile: compat-tools .venv/.group-bench
+profile: $(TEST_DEPS) .venv/.group-bench .venv/.group-profile
 	$(MAKE) --no-print-directory PROFILE=release .venv/.native-release
 	test -x .tools/cargo/bin/inferno-flamegraph || cargo install --quiet --locked --root .tools/cargo inferno
-	PATH="$(CURDIR)/.tools/cargo/bin:$$PATH" $(BIN)/python -m bench.profile --jars .tools/java/lib $(PROFILE_ARGS)
+	PATH="$(CURDIR)/.tools/cargo/bin:$$PATH" $(BIN)/python -m bench.profile $(PROFILE_ARGS)
+	$(BIN)/python -m bench.threads
 
 # The nightly run has one job for each part. Some tests need root.
 soak:

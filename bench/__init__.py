@@ -1,1 +1,1 @@
-"""The same load, from Kafka's own perf tools, on Apache Kafka and on Ottla, in one run on one machine."""
+"""Measurements of Ottla and its peers, in one run on one host. See docs/benchmarks.md."""

@@ -1,149 +1,166 @@
-"""`make bench`: run scenarios on Apache Kafka and on Ottla in turn, print the tables, draw the plot."""
+"""Measure the installed Ottla against its peers, and write the table of docs/performance.md. See docs/benchmarks.md."""
 
 from __future__ import annotations
 
 import argparse
-import contextlib
+import hashlib
 import os
+import platform
+import re
+import resource
 import signal
+import subprocess
 import sys
-import tempfile
 import time
-from collections.abc import Callable, Sequence
+import traceback
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, contextmanager
+from datetime import UTC, datetime
+from importlib.metadata import version
 from pathlib import Path
-from typing import NamedTuple
+from typing import Final
 
-from bench import limit, memory, pages, report
-from bench.load import Tools
-from bench.pages import PUBLISHED, circumstances, details, rows
-from bench.published import Published, Run
-from bench.report import Figures
-from bench.scenarios import SCENARIOS, Scenario
-from bench.servers import ApacheKafka, KeepsNothing, Ottla, Server
-from bench.stolen import calmest, stolen_seconds
+import psutil
 
-Load = Callable[[Server, Tools], dict[str, float]]
+import ottla
+from bench import broker, clients, cluster, connect, jobs, results, streams, tables
+from bench.harness import JARS, ROOT, Bench, Case
+from bench.results import Measurement, Run, Setup
+from ottla._native import build_info
 
-SETTLE_SECONDS = 2.0
-"""Time for a broker to catch up on background work after being paused for a minute."""
-README_FIGURES = {
-    ("idle", "start to first acknowledged record s"): "startup to the first acknowledged record, seconds",
-    ("idle", "resident MiB"): "memory at rest, MiB",
-    ("100 B records", "produce CPU s/GB"): "CPU seconds per GB produced, records of 100 bytes",
-    ("1000 B records", "produce CPU s/GB"): "CPU seconds per GB produced, records of 1000 bytes",
-    ("1000 B records", "produce MiB/s"): "MiB/s produced, records of 1000 bytes (the producer is the limit)",
+CASES: Final = {
+    case.name: case for part in (broker, cluster, clients, jobs, streams, connect, tables) for case in part.CASES
 }
+CASE_SECONDS_MAX: Final = 360
+PACKAGE: Final = Path(ottla.__file__).parent
+SMOKE_DATA: Final = ROOT / "bench/results/performance.json"
 
 
-def measure(
-    servers: Sequence[Server], nothing: Server, tools: Tools, scenarios: Sequence[Scenario]
-) -> tuple[list[Figures], Figures]:
-    """Run each load on the servers in turn, so that all see similar host conditions.
-
-    Args:
-        nothing: The discarding broker, used for loads that measure their own upper bound.
-
-    Returns:
-        The figures of each server, and those of the discarding broker.
-    """
-    found: dict[Server, Figures] = {server: {} for server in (*servers, nothing)}
-    memory.touch_free_memory()
-    with contextlib.ExitStack() as running:
-        for server in found:
-            running.enter_context(server).pause()
-        for scenario in scenarios:
-            loads = dict.fromkeys(servers, scenario.run)
-            if scenario.unhindered is not None:
-                loads[nothing] = scenario.unhindered
-            rounds = [
-                {server: _put_on(server, scenario.name, load, tools) for server, load in loads.items()}
-                for _ in range(scenario.rounds)
-            ]
-            calm = calmest([sum(met.stolen_s for met in of_round.values()) for of_round in rounds])
-            for server in loads:
-                found[server][scenario.name] = report.median([rounds[number][server].figures for number in calm])
-    *of_servers, of_nothing = found.values()
-    return of_servers, of_nothing
+def _output(*command: object) -> str:
+    done = subprocess.run([*map(str, command)], check=True, capture_output=True, text=True, cwd=ROOT)
+    return (done.stdout or done.stderr).strip()
 
 
-class Met(NamedTuple):
-    """The outcome of one load on one server."""
+def _setup(scale: float) -> Setup:
+    digest = hashlib.sha256()
+    for path in sorted(each for each in PACKAGE.rglob("*") if each.suffix in (".py", ".so")):
+        digest.update(path.read_bytes())
+    model = re.search(r"model name\s*: (.*)", Path("/proc/cpuinfo").read_text())
+    host = f"{len(os.sched_getaffinity(0))} cores of {model[1] if model else platform.machine()}"
+    host += f", {psutil.virtual_memory().total / 2**30:.0f} GiB, Linux"
+    quix = "from importlib.metadata import version; print(version('quixstreams'))"
+    versions = {
+        "Python": platform.python_version(),
+        "Java": _output("java", "-version").split('"')[1],
+        "Apache Kafka": next(JARS.glob("kafka-clients-*.jar")).stem.removeprefix("kafka-clients-"),
+        "Redis": _output("redis-server", "--version").split("v=")[1].split()[0],
+        "Quix Streams": _output(streams.QUIX_PYTHON, "-c", quix),
+    }
+    versions |= {name: version(name) for name in ("confluent-kafka", "celery", "duckdb", "pyarrow")}
+    build = build_info()
+    return Setup(f"{build['version']} ({build['profile']} build)", digest.hexdigest(), host, versions, scale)
 
-    figures: dict[str, float]
-    stolen_s: float
+
+def _files_that_differ(commit: str) -> list[str]:
+    """Compare the installed Python files with a commit's. The extension does not record its commit."""
+    listed = (line.split(maxsplit=3) for line in _output("git", "ls-tree", "-r", f"{commit}:python/ottla").splitlines())
+    committed = {(name, blob) for _, _, blob, name in listed if name.endswith(".py")}
+    paths = list(PACKAGE.rglob("*.py"))
+    blobs = _output("git", "hash-object", "--no-filters", *paths).split()
+    installed = {(str(path.relative_to(PACKAGE)), blob) for path, blob in zip(paths, blobs, strict=True)}
+    return sorted({name for name, _ in committed ^ installed})
 
 
-def _put_on(server: Server, name: str, load: Load, tools: Tools) -> Met:
-    """Resume a paused server, run a load on it, and pause it again."""
-    os.sync()  # do not charge this server for the previous one's dirty pages
-    server.resume()
-    settled = time.monotonic() + SETTLE_SECONDS
-    memory.touch_free_memory(memory.LOAD_BYTES)
-    time.sleep(max(0.0, settled - time.monotonic()))
-    print(f"{server.name}: {name}", file=sys.stderr, flush=True)
-    before_s = stolen_seconds()
-    met = Met(load(server, tools), stolen_seconds() - before_s)
-    print(f"  {met.figures}, stolen: {met.stolen_s:.2f} s", file=sys.stderr, flush=True)
-    server.pause()
-    return met
+@contextmanager
+def _time_limit() -> Iterator[None]:
+    def expire(*_: object) -> None:
+        raise RuntimeError(f"the case took more than {CASE_SECONDS_MAX} s")
+
+    signal.signal(signal.SIGALRM, expire)
+    signal.alarm(CASE_SECONDS_MAX)
+    try:
+        yield
+    finally:
+        signal.alarm(0)
+
+
+def measure(cases: Sequence[Case], scale: float) -> Iterator[tuple[Case, Measurement | None]]:
+    """Run the cases in order. A failed case yields `None`, and the next one gets new servers."""
+    with ExitStack() as shared:
+        fixture, servers = None, ()
+        for case in cases:
+            began_s, found = time.monotonic(), None
+            try:
+                with _time_limit():
+                    if case.fixture is not fixture:
+                        shared.close()
+                        servers = case.fixture(shared.enter_context(Bench(scale))) if case.fixture else ()
+                        fixture = case.fixture
+                    with Bench(scale, servers) as bench:
+                        found = case.measure(bench)
+            except Exception:
+                traceback.print_exc()
+                shared.close()
+                fixture, servers = None, ()
+            outcome = "done" if found else "FAILED"
+            print(f"{case.name}: {outcome} after {time.monotonic() - began_s:.0f} s", file=sys.stderr, flush=True)
+            yield case, found
+
+
+def _render() -> None:
+    for path, text in results.pages(ROOT).items():
+        path.write_text(text)
+
+
+def _start_run(options: argparse.Namespace, data: Path, *, is_published: bool) -> Run:
+    """Return the run that `--only` continues, or a new one. Exits if the figures would be mislabeled or mixed."""
+    setup = _setup(options.scale)
+    if options.only and (earlier := results.read(data)):
+        if earlier.setup == setup:
+            return earlier
+        if is_published:
+            sys.exit(f"{data} is from {earlier.setup}, but this is {setup}. Measure all cases, or pass --draft.")
+    commit = _output("git", "rev-parse", "--short=10", f"{options.commit}^{{commit}}")
+    if is_published and build_info()["profile"] != "release":
+        sys.exit(f"The installed Ottla is {setup.ottla}. Install a release build, or pass --draft.")
+    if is_published and (differing := _files_that_differ(commit)):
+        sys.exit(
+            f"{len(differing)} installed files, such as {differing[0]}, are not those of commit {commit}. "
+            "Name the wheel's commit with --commit, or pass --draft."
+        )
+    return Run(datetime.now(UTC).date().isoformat(), commit, setup, dict.fromkeys(CASES))
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(prog="bench", description=__doc__)
-    parser.add_argument("--jars", type=Path, required=True, help="directory with Apache Kafka's jars")
-    parser.add_argument("--only", nargs="*", default=None, help="scenarios to run (default: all)")
-    parser.add_argument("--out", type=Path, default=Path("bench/results"), help="where tables, plot and JSON go")
-    parser.add_argument("--without-kafka", action="store_true", help="measure Ottla alone")
-    parser.add_argument("--publish", action="store_true", help="also write README.md and docs/performance.*")
-    args = parser.parse_args()
-    chosen = tuple(s for s in SCENARIOS if args.only is None or s.name in args.only)
-    if not chosen:
-        parser.error(f"--only takes names of: {', '.join(s.name for s in SCENARIOS)}")
-    if args.publish and args.without_kafka:
-        parser.error("only what was measured on both brokers is published")
-    tools = Tools(args.jars)
+    parser = argparse.ArgumentParser(prog="python -m bench", description=__doc__)
+    parser.add_argument("--only", nargs="+", choices=CASES, metavar="CASE", help=f"repeat some of: {', '.join(CASES)}")
+    parser.add_argument("--commit", default="HEAD", help="the commit from which the installed wheel was built")
+    parser.add_argument("--draft", action="store_true", help="accept any build, and write only to bench/results")
+    parser.add_argument("--scale", type=float, default=1.0, help="a draft with smaller loads and one round: try 0.02")
+    parser.add_argument("--render", action="store_true", help="only rewrite the tables from the data file")
+    options = parser.parse_args()
+    if options.render:
+        _render()
+        return 0
+    is_published = options.scale == 1 and not options.draft
+    data = ROOT / results.DATA if is_published else SMOKE_DATA
+    run = _start_run(options, data, is_published=is_published)
+    results.pages(ROOT)  # missing markers must fail before the measurement
+    for name in [name for name in os.environ if name.startswith("OTTLA_") or name == "PYTHONDONTWRITEBYTECODE"]:
+        del os.environ[name]
+    files_max = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
+    resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # the servers exit with this process
-    with tempfile.TemporaryDirectory(prefix="ottla-bench-") as directory:
-        base = Path(directory)
-        memory.touch_free_memory()
-        bare = limit.measure(base)
-        servers: list[Server] = [Ottla(base / "ottla")]
-        if not args.without_kafka:
-            servers.append(ApacheKafka(base / "kafka", args.jars))
-        (ottla, *others), nothing = measure(servers, KeepsNothing(base / "nothing"), tools, chosen)
-    run = Run(circumstances(), tuple(scenario.name for scenario in chosen))
-    found = Published(runs=(run,), limit=bare, nothing=nothing, kafka=others[0] if others else {}, ottla=ottla)
-    args.out.mkdir(parents=True, exist_ok=True)
-    (args.out / "report.md").write_text(page(found))
-    found.write(args.out / "figures.json")
-    if others:
-        report.plot(rows(found), args.out / "ratios.png")
-    if args.publish:
-        publish(found if args.only is None else Published.read(PUBLISHED).renewed(found))
-    print(page(found))
-    return 1 if any(row.reached is False for row in rows(found)) else 0
-
-
-def page(found: Published) -> str:
-    """Return a contributor's report of a run, with the project's goals."""
-    table = rows(found)
-    goals = "## Distance from the goals\n\nA value above 1 misses its goal. The largest gap comes first.\n"
-    return "\n".join([details(found), "## Goals\n", report.table(table), goals, report.left_to_gain(table)])
-
-
-def publish(found: Published) -> None:
-    """Write the figures to the published pages."""
-    found.write(PUBLISHED)
-    pages.write()
-    readme = Path("README.md")
-    readme.write_text(report.replaced(readme.read_text(), "figures", for_readme(found)))
-
-
-def for_readme(found: Published) -> str:
-    """Return the headline figures for the README, with their source."""
-    loads = {load for load, _ in README_FIGURES}
-    measured = dict.fromkeys(run.circumstances for run in found.runs if loads & {*run.loads})
-    return f"{report.headlines(rows(found), README_FIGURES)}\nMeasured {' and '.join(measured)}.\n"
+    chosen = [case for name, case in CASES.items() if name in (options.only or CASES)]
+    for case, found in measure(chosen, options.scale):
+        run.cases[case.name] = found
+        results.write(run, data)
+        if is_published:
+            _render()
+    print(results.table(run))
+    if failed := [case.name for case in chosen if run.cases[case.name] is None]:
+        print(f"Repeat the failed cases with: --only {' '.join(failed)}", file=sys.stderr)
+    return int(bool(failed))
 
 
 if __name__ == "__main__":

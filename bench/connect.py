@@ -1,129 +1,98 @@
-"""Compare Ottla Connect with Kafka Connect: `python -m bench.connect [--records N] [--runs N]`.
+"""Ottla Connect against Kafka Connect: a distributed worker of each on one Ottla broker, with lines of 100 bytes.
 
-Each run starts a distributed worker on a fresh Ottla broker, copies a file of 100-byte lines into a topic, and then the
-topic into a file. The first quarter warms the JVM up and is not timed. The two alternate; medians are shown.
+Both use `StringConverter`, because Apache Kafka has no Avro converter.
 """
 
 from __future__ import annotations
 
-import argparse
-import http.client
-import json
-import statistics
-import subprocess
-import sys
-import tempfile
-import time
 from collections.abc import Callable
-from contextlib import closing, suppress
-from pathlib import Path
+from contextlib import suppress
+from typing import Final
 
-import psutil
+import httpx
 
-from bench.servers import Ottla, free_port
-from ottla.client import LATEST, NewTopic, TopicPartition
-from ottla.client.sync import Admin
+from bench import records
+from bench.clients import connect, ottla_broker
+from bench.harness import JARS, PATIENCE_S, Bench, Case, Figures, Metric, Program, Sides, expect
+from bench.servers import JAVA, OTTLA, free_port
+from ottla.client.sync import Producer
 
-KAFKA = "org.apache.kafka.connect."
-JARS = Path(__file__).parents[1] / ".tools/java/lib"
-COMMANDS = {
-    "Ottla": [str(Path(sys.executable).with_name("ottla")), "connect", "worker"],
-    # The heap and the collector of connect-distributed.sh.
-    "Kafka Connect": [
-        "java",
-        "-Xms256M",
-        "-Xmx2G",
-        "-XX:+UseG1GC",
-        "-XX:MaxGCPauseMillis=20",
-        "-cp",
-        f"{JARS}/*",
-        KAFKA + "cli.ConnectDistributed",
-    ],
-}
-LINE_BYTES = 100
+PACKAGE: Final = "org.apache.kafka.connect"
+HEAP: Final = ("-Xms256M", "-Xmx2G", "-XX:+UseG1GC", "-XX:MaxGCPauseMillis=20")
+"""The options of connect-distributed.sh."""
+LINE_BYTES: Final = 100
 
 
-def round_trip(port: int, method: str, path: str, body: object = None) -> bool:
-    with suppress(OSError), closing(http.client.HTTPConnection("127.0.0.1", port, timeout=90)) as connection:
-        connection.request(method, path, json.dumps(body) if body else None, {"Content-Type": "application/json"})
-        return connection.getresponse().status < 300
-    return False
+def _start_worker(bench: Bench, servers: str, command: list[str], connectors: dict[str, dict[str, str]]) -> Program:
+    name, url = records.fresh("worker"), f"http://127.0.0.1:{free_port()}"
+    settings = {"bootstrap.servers": servers, "group.id": name, "listeners": url}
+    settings |= dict.fromkeys(("key.converter", "value.converter"), f"{PACKAGE}.storage.StringConverter")
+    is_ottla = command[0] == OTTLA
+    settings |= {"ottla.allowed.paths": str(bench.directory)} if is_ottla else {"plugin.discovery": "service_load"}
+    for kind in ("config", "offset", "status"):
+        settings |= {f"{kind}.storage.topic": f"{name}-{kind}", f"{kind}.storage.replication.factor": "1"}
+    (file := bench.directory / f"{name}.properties").write_text("".join(f"{k}={v}\n" for k, v in settings.items()))
+    worker, pending = bench.spawn(*command, file), dict(connectors)
+    client = bench.enter_context(httpx.Client(base_url=url, timeout=PATIENCE_S, trust_env=False))
+
+    def are_created() -> bool:
+        with suppress(httpx.TransportError):
+            for connector, config in list(pending.items()):
+                response = client.put(f"/connectors/{name}-{connector}/config", json=config)
+                if response.status_code == 400:
+                    raise RuntimeError(response.text)
+                if response.is_success:
+                    del pending[connector]
+        return not pending
+
+    worker.wait_for(are_created, "the connectors", interval_s=0.2)
+    return worker
 
 
-def wait(is_so: Callable[[], bool]) -> None:
-    deadline = time.monotonic() + 300
-    while not is_so():
-        assert time.monotonic() < deadline, "the worker makes no progress"
-        time.sleep(0.02)
+def _copy(worker: Program, what: str, feed: Callable[[], object], done: Callable[[], int], count: int) -> Figures:
+    """Measure one connector while it copies `count` records."""
+    first, before_s = done(), worker.cpu_seconds()
+    feed()
+    worker.wait_for(lambda: done() - first >= count, f"the {what}")
+    expect(done() - first, count, f"records of the {what}")
+    return {Metric(f"Connect, {what}: CPU", "µs per record"): (worker.cpu_seconds() - before_s) / count * 1e6}
 
 
-def cpu_s(worker: psutil.Process) -> float:
-    return sum(sum(process.cpu_times()[:2]) for process in (worker, *worker.children(recursive=True)))
+def connect_files(bench: Bench) -> Sides:
+    (servers, admin), count = connect(bench), bench.scaled(250_000)
+    lines = [b"%099d" % number for number in range(count)]
+    text = b"\n".join([*lines, b""])
+
+    def side(*command: str) -> Callable[[], Figures]:
+        written, read = records.new_topic(admin, "source"), records.new_topic(admin, "sink")
+        source, sink = bench.directory / written, bench.directory / read
+        source.touch()
+        sink.touch()
+        connectors = {
+            "source": {"connector.class": "FileStreamSource", "file": str(source), "topic": written},
+            "sink": {"connector.class": "FileStreamSink", "file": str(sink), "topics": read},
+        }
+        worker = _start_worker(bench, servers, list(command), connectors)
+
+        def append() -> None:
+            with source.open("ab") as file:
+                file.write(text)
+
+        def send() -> None:
+            with Producer(servers) as producer:
+                producer.send_many(lines, topic=read)
+
+        def run() -> Figures:
+            figures = _copy(worker, "file source", append, lambda: records.record_count(admin, written), count)
+            figures |= _copy(worker, "file sink", send, lambda: sink.stat().st_size // LINE_BYTES, count)
+            with sink.open("rb") as file:
+                file.seek(-len(text), 2)
+                expect(file.read() == text, True, "the sink wrote the lines")
+            return figures | {Metric("Connect: memory of the worker and its tasks", "MiB"): worker.resident_mib()}
+
+        return run
+
+    return side(OTTLA, "connect", "worker"), side(*JAVA, *HEAP, "-cp", f"{JARS}/*", f"{PACKAGE}.cli.ConnectDistributed")
 
 
-def rate(name: str, worker: psutil.Process, done: Callable[[], int], records: int) -> dict[str, float]:
-    wait(lambda: done() >= records // 4)
-    began_cpu_s, left, began_s = cpu_s(worker), records - done(), time.monotonic()
-    wait(lambda: done() >= records)
-    return {
-        f"{name}, records/s": left / (time.monotonic() - began_s),
-        f"{name}, µs of CPU a record": (cpu_s(worker) - began_cpu_s) / left * 1e6,
-    }
-
-
-def measure(command: list[str], directory: Path, source: Path, converter: str) -> dict[str, float]:
-    port, target, lines = free_port(), directory / "out.txt", TopicPartition("lines", 0)
-    records = source.stat().st_size // LINE_BYTES
-    target.touch()
-    with Ottla(directory) as broker, Admin(broker.bootstrap) as admin, (directory / "worker.log").open("w") as log:
-        admin.topics.create([NewTopic(name="lines", partitions=1)])
-        settings = {"bootstrap.servers": broker.bootstrap, "group.id": "g", "listeners": f"http://127.0.0.1:{port}"}
-        settings |= {"key.converter": converter, "value.converter": converter}
-        settings["ottla.allowed.paths"] = f"{directory},{source.parent}"
-        for kind in ("config", "offset", "status"):
-            settings |= {f"{kind}.storage.topic": kind, f"{kind}.storage.replication.factor": "1"}
-        (file := directory / "worker.properties").write_text("".join(f"{k}={v}\n" for k, v in settings.items()))
-        began_s, worker = time.monotonic(), psutil.Popen([*command, file], stdout=log, stderr=subprocess.STDOUT)
-        try:
-            wait(lambda: round_trip(port, "GET", "/connectors"))
-            found = {"ready, s": time.monotonic() - began_s, "ready, s of CPU": cpu_s(worker)}
-            config = {"connector.class": "FileStreamSource", "file": str(source), "topic": "lines"}
-            wait(lambda: round_trip(port, "PUT", "/connectors/in/config", config))
-            found |= rate("source", worker, lambda: admin.offsets.list_offsets({lines: LATEST})[lines].offset, records)
-            config = {"connector.class": "FileStreamSink", "file": str(target), "topics": "lines"}
-            wait(lambda: round_trip(port, "PUT", "/connectors/out/config", config))
-            found |= rate("sink", worker, lambda: target.stat().st_size // LINE_BYTES, records)
-            memory = [process.memory_full_info() for process in (worker, *worker.children(recursive=True))]
-            found["all processes, MiB RSS"] = sum(part.rss for part in memory) / 2**20
-            found["all processes, MiB PSS"] = sum(part.pss for part in memory) / 2**20
-        finally:
-            worker.terminate()
-            worker.wait()
-    assert target.read_bytes() == source.read_bytes()
-    return found
-
-
-def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--records", type=int, default=2_000_000)
-    parser.add_argument("--runs", type=int, default=3)
-    parser.add_argument("--json", action="store_true", help="JsonConverter with schemas instead of StringConverter")
-    options = parser.parse_args()
-    converter = KAFKA + ("json.JsonConverter" if options.json else "storage.StringConverter")
-    runs: dict[str, list[dict[str, float]]] = {side: [] for side in COMMANDS}
-    with tempfile.NamedTemporaryFile() as source:
-        source.writelines(b"%099d\n" % number for number in range(options.records))
-        source.flush()
-        for side in list(COMMANDS) * options.runs:
-            with tempfile.TemporaryDirectory() as directory:
-                runs[side].append(measure(COMMANDS[side], Path(directory), Path(source.name), converter))
-    print("| | Ottla | Kafka Connect | ratio |\n|---|---|---|---|")
-    for name in runs["Ottla"][0]:
-        ours, theirs = (statistics.median(run[name] for run in found) for found in runs.values())
-        digits = 2 * (ours < 50)
-        print(f"| {name} | {ours:.{digits}f} | {theirs:.{digits}f} | {ours / theirs:.2f} |")
-    print(f"load average: {psutil.getloadavg()[0]:.1f}")
-
-
-if __name__ == "__main__":
-    main()
+CASES: Final = (Case(connect_files, "Kafka Connect", ottla_broker, warm_up_s=20, rounds=3),)

@@ -1,4 +1,4 @@
-"""`make profile`: where a broker's time goes under each load, as flame graphs in docs/profiles.
+"""`make profile`: where a broker's time goes in the cases of `make bench`, as flame graphs in bench/results.
 
 `perf` sees every thread and the kernel, but no Python frames. `py-spy` sees the Python functions of the event loop's
 thread and their callees, but no Rust threads. So data plane loads use `perf`, and requests handled in Python use
@@ -12,15 +12,15 @@ import shutil
 import signal
 import subprocess
 import sys
-import tempfile
+import time
 from abc import ABC, abstractmethod
+from collections.abc import Callable
 from pathlib import Path
 from types import TracebackType
 from typing import Final
 
-from bench import memory
-from bench.load import Tools
-from bench.scenarios import SCENARIOS
+from bench import broker
+from bench.harness import Bench, Sides
 from bench.servers import Ottla
 
 SAMPLES_A_SECOND: Final = 199
@@ -56,9 +56,9 @@ class Recorder(ABC):
     ) -> None:
         if self._process is not None:
             self._process.send_signal(signal.SIGINT)
-            _, error_text = self._process.communicate(timeout=120)
+            _, errors = self._process.communicate(timeout=120)
             if not self.recording.exists():
-                raise RuntimeError(f"{self._command[0]}: {error_text.decode(errors='replace')[-1000:]}")
+                raise RuntimeError(f"{self._command[0]}: {errors.decode(errors='replace')[-1000:]}")
 
     def draw(self, title: str, path: Path) -> None:
         """Write the flame graph. May raise CalledProcessError."""
@@ -90,45 +90,43 @@ class PySpy(Recorder):
         return self.recording.read_bytes()
 
 
-PROFILED: Final[dict[str, type[Recorder]]] = {
-    "100 B records": Perf,
-    "1000 B records": Perf,
-    "1000 B records gzip": Perf,
-    "500 small producers": Perf,
-    "end to end": Perf,
-    "offset commits": PySpy,
-    "consume-transform-produce": PySpy,
-    "50 members join at once, KIP-848": PySpy,
-    "heartbeats of 1000 members, classic": PySpy,
+PROFILED: Final[dict[Callable[[Bench], Sides], type[Recorder]]] = {
+    broker.large_records: Perf,
+    broker.small_records: Perf,
+    broker.latency: Perf,
+    broker.small_producers: Perf,
+    broker.commits: PySpy,
+    broker.transactions: PySpy,
+    broker.heartbeats: PySpy,
 }
-"""The profiler of each load."""
+"""The profiler of each case."""
+SECONDS: Final = 10
 
 
-def main() -> int:
+def main() -> None:
+    names = [case.__name__ for case in PROFILED]
     parser = argparse.ArgumentParser(prog="bench.profile", description=__doc__)
-    parser.add_argument("--jars", type=Path, required=True, help="directory with Apache Kafka's jars")
-    parser.add_argument("--only", nargs="*", default=list(PROFILED), help="loads to profile (default: all)")
-    parser.add_argument("--out", type=Path, default=Path("docs/profiles"), help="where the pictures go")
+    parser.add_argument("--only", nargs="+", choices=names, default=names)
+    parser.add_argument("--out", type=Path, default=Path("bench/results"), help="where the graphs go")
     args = parser.parse_args()
     missing = [tool for tool in ("perf", "inferno-collapse-perf", "inferno-flamegraph") if shutil.which(tool) is None]
     if missing:
         parser.error(f"not found: {', '.join(missing)}")
     args.out.mkdir(parents=True, exist_ok=True)
-    memory.touch_free_memory()
-    for scenario in SCENARIOS:
-        if scenario.name not in args.only:
+    for case, kind in PROFILED.items():
+        if case.__name__ not in args.only:
             continue
-        print(scenario.name, file=sys.stderr, flush=True)
-        with tempfile.TemporaryDirectory(prefix="ottla-profile-") as directory:
-            with Ottla(Path(directory) / "ottla") as server:
-                recorder = PROFILED[scenario.name](server.process.pid, Path(directory))
-                with recorder:
-                    scenario.run(server, Tools(args.jars))
-            flame_graph = args.out / f"{scenario.name.replace(',', '').replace(' ', '-')}.svg"
-            recorder.draw(f"Ottla: {scenario.name}", flame_graph)
-            print(f"  {flame_graph}: {flame_graph.stat().st_size >> 10} KiB", file=sys.stderr, flush=True)
-    return 0
+        with Bench() as bench:
+            server = bench.enter_context(Ottla(bench.directory / "ottla"))
+            bench.servers = [[server]]
+            (run_round,) = case(bench)
+            with kind(server.process.pid, bench.directory) as recorder:
+                until_s = time.monotonic() + SECONDS
+                while time.monotonic() < until_s:
+                    run_round()
+            recorder.draw(f"Ottla: {case.__name__}", graph := args.out / f"{case.__name__}.svg")
+        print(graph)
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    main()

@@ -1,20 +1,24 @@
-"""The two brokers under test as processes: start, stop, CPU time, resident memory."""
+"""The servers under test as processes, and the CPU time and memory of a process."""
 
 from __future__ import annotations
 
 import os
-import shutil
 import signal
 import socket
 import subprocess
 import sys
 import time
 from abc import ABC, abstractmethod
-from collections import Counter
 from collections.abc import Sequence
+from contextlib import suppress
 from pathlib import Path
 
+import psutil
+
 START_SECONDS_MAX = 300.0
+OTTLA = str(Path(sys.executable).with_name("ottla"))
+JAVA = ("java", "-XX:-UseDynamicNumberOfCompilerThreads", "-Dorg.slf4j.simpleLogger.defaultLogLevel=warn")
+"""A JVM whose JIT threads never exit, so that `cpu_seconds` can subtract their time."""
 BOTH = {"group.initial.rebalance.delay.ms": 0, "group.consumer.assignment.interval.ms": 0}
 """Settings for both brokers, which remove artificial delays from rebalances."""
 
@@ -25,9 +29,26 @@ def free_port() -> int:
         return int(probe.getsockname()[1])
 
 
-def process_cpu_seconds(pid: int) -> float:
-    """User and system time of all threads of a process so far."""
-    return time.clock_gettime(~pid << 3 | 2)  # Linux: the id of a process's CPU clock
+def _family(pid: int) -> list[psutil.Process]:
+    return [parent := psutil.Process(pid), *parent.children(recursive=True)]
+
+
+def cpu_seconds(pid: int) -> float:
+    """Return the user and system time of a process and its live descendants, without a JVM's JIT compilers."""
+    total_s = 0.0
+    for process in _family(pid):
+        with suppress(OSError):  # it has just exited
+            total_s += time.clock_gettime(~process.pid << 3 | 2)  # Linux: the id of a process's CPU clock
+    for thread in Path(f"/proc/{pid}/task").iterdir():
+        with suppress(OSError):
+            if "CompilerThre" in (thread / "comm").read_text():
+                total_s -= int((thread / "schedstat").read_text().split()[0]) / 1e9
+    return total_s
+
+
+def resident_mib(pid: int) -> float:
+    """Return the resident memory of a process and its descendants."""
+    return sum(process.memory_info().rss for process in _family(pid)) / 2**20
 
 
 def wait_for_port(port: int, process: subprocess.Popen[bytes]) -> None:
@@ -44,7 +65,7 @@ def wait_for_port(port: int, process: subprocess.Popen[bytes]) -> None:
 
 
 class Server(ABC):
-    """One broker on loopback. Use as a context manager; `restart` keeps the data."""
+    """One server on loopback. Use as a context manager. `start` after `kill` keeps the data."""
 
     name: str
     settings = ""
@@ -53,10 +74,11 @@ class Server(ABC):
     def __init__(self, directory: Path) -> None:
         self.directory = directory
         self.port = free_port()
+        self.tls_config: dict[str, str] = {}
+        """Client settings for the TLS listener, if `settings` adds one."""
         self._process: subprocess.Popen[bytes] | None = None
         self.started_s = 0.0
         """When the process was last started, by the monotonic clock."""
-        self._used: Counter[str] = Counter()
 
     @property
     def bootstrap(self) -> str:
@@ -88,24 +110,6 @@ class Server(ABC):
             self._process.wait(timeout=60)
             self._process = None
 
-    def start_over(self) -> float:
-        """Start without any data, as the first time; returns the seconds until the port listens."""
-        self.kill()
-        shutil.rmtree(self.directory / "data", ignore_errors=True)
-        return self.start()
-
-    def pause(self) -> None:
-        """Suspend the process until `resume`, so that it does not disturb the other broker."""
-        os.killpg(self.process.pid, signal.SIGSTOP)
-
-    def resume(self) -> None:
-        os.killpg(self.process.pid, signal.SIGCONT)
-
-    def fresh(self, name: str) -> str:
-        """A name for a topic that no earlier round of the same load has used."""
-        self._used[name] += 1
-        return name if self._used[name] == 1 else f"{name}-{self._used[name]}"
-
     def __enter__(self) -> Server:
         self.start()
         return self
@@ -114,32 +118,30 @@ class Server(ABC):
         self.kill()
 
     def cpu_seconds(self) -> float:
-        """User and system time of the broker's process so far."""
-        return process_cpu_seconds(self.process.pid)
+        return cpu_seconds(self.process.pid)
 
-    def resident_bytes(self) -> int:
-        pages = int(Path(f"/proc/{self.process.pid}/statm").read_text().split()[1])
-        return pages * os.sysconf("SC_PAGE_SIZE")
+    def resident_mib(self) -> float:
+        return resident_mib(self.process.pid)
 
 
 class Ottla(Server):
     name = "Ottla"
 
     def command(self) -> list[str]:
-        ottla = Path(sys.executable).with_name("ottla")
         data = str(self.directory / "data")
-        command = [str(ottla), "serve", "--host", "127.0.0.1", "--port", str(self.port), "--data-dir", data]
+        command = [OTTLA, "serve", "--host", "127.0.0.1", "--port", str(self.port), "--data-dir", data]
         command += [f"--set={line}" for line in self.settings.splitlines()]
         return command + [f"--set={key}={value}" for key, value in BOTH.items()]
 
 
-class KeepsNothing(Server):
-    """Acknowledges and discards produced records (`bench.discarding`)."""
+class Redis(Server):
+    """With an append-only file, so that it survives a crash of its process as Ottla does."""
 
-    name = "a broker that keeps nothing"
+    name = "Redis"
 
     def command(self) -> list[str]:
-        return [sys.executable, "-m", "bench.discarding", str(self.port), str(self.directory)]
+        place = ["--bind", "127.0.0.1", "--port", str(self.port), "--dir", str(self.directory)]
+        return ["redis-server", *place, "--appendonly", "yes", "--save", ""]
 
 
 class ApacheKafka(Server):
@@ -155,7 +157,7 @@ class ApacheKafka(Server):
         self.controller_port = free_port()
 
     def _java(self) -> list[str]:
-        return ["java", "-Dorg.slf4j.simpleLogger.defaultLogLevel=warn", "-cp", f"{self.jars}/*"]
+        return [*JAVA, "-cp", f"{self.jars}/*"]
 
     def start(self) -> float:
         self.directory.mkdir(parents=True, exist_ok=True)

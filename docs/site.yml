@@ -83,6 +83,7 @@ nav:
           - reference/connectors/*.md
       - reference/metrics.md
       - Compatibility with Kafka: compatibility.md
+      - performance.md
       - changelog.md
   - Contributing:
       - Overview: contributing.md
@@ -90,8 +91,6 @@ nav:
       - design.md
       - simulation.md
       - benchmarks.md
-      - performance.md
-      - performance-appendix.md
       - thresholds.md
       - documentation.md
       - Reporting a vulnerability: reporting.md
@@ -101,7 +100,7 @@ nav:
 
 extra:
   # These pages mention everything, and would push the guides out of the first search results.
-  unsearched: [changelog.md, design.md, decisions/*, performance-appendix.md]
+  unsearched: [changelog.md, design.md, decisions/*]
 
 theme:
   font: false # no request to another host

@@ -1,4 +1,4 @@
-"""The classes of the typed loads. They have the fields of the JSON loads."""
+"""The event types of the Avro loads."""
 
 from __future__ import annotations
 

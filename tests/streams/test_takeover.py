@@ -1,4 +1,4 @@
-"""A standby resumes where another instance stopped. `python -m bench.streams.recovery` measures how soon."""
+"""A standby resumes where another instance stopped."""
 
 from __future__ import annotations
 

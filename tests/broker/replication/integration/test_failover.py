@@ -25,7 +25,7 @@ from tests.kit.wire import ClosedByBroker, Wire
 TOPIC = "kept"
 PARTITIONS = 6
 GAP_S_MAX = 45.0
-"""Below the broker session timeout here: a failover must not wait for it. `bench.failover` measures the gap."""
+"""Below the broker session timeout here: a failover must not wait for it. `make bench` measures the gap."""
 
 
 class Load:

@@ -1,26 +1,21 @@
-"""A producer's p99 latency while a user without ACLs floods a secured cluster: `python -m bench.floods`.
-
-Three nodes run on loopback. Quiet and flooded phases alternate, and each flood is compared with the quiet phases just
-before it. The goal is at most 3 times the quiet p99, with no broker fenced. The exit status is 1 if a flood misses it.
-"""
+"""A user without ACLs floods a secured cluster on loopback. Records are still acknowledged, and no broker is fenced."""
 
 from __future__ import annotations
 
-import argparse
 import contextlib
 import multiprocessing
 import os
 import resource
 import selectors
+import signal
 import socket
-import sys
-import tempfile
 import time
 from collections.abc import Callable
 from multiprocessing.sharedctypes import Synchronized
 from pathlib import Path
-from statistics import median
 from typing import Any, Final, NamedTuple
+
+import pytest
 
 from bench import wire
 from ottla._auth.jaas import PLAIN_MODULE
@@ -34,13 +29,18 @@ from ottla._protocol.versions import ApiKey
 from ottla.broker.config.endpoints import parse_endpoints
 from ottla.broker.config.protection import AUTHORIZER, STANDARD_AUTHORIZER
 from ottla.client.sync import Admin
+from ottla.errors import ErrorCode
 from ottla.testing.cluster import LocalCluster, free_ports
+from tests.kit.waiting import wait_until
+
+pytestmark = pytest.mark.soak
 
 TOPIC: Final = "measured"
 REQUEST_CONNECTIONS: Final = 50
 IDLE_CONNECTIONS: Final = 1000
 CONNECTIONS_PER_S: Final = 500
 CONNECTIONS_MAX: Final = 300
+FLOOD_S: Final = 4
 SETTINGS: Final = {
     "listener.security.protocol.map": "PLAINTEXT:SASL_PLAINTEXT,CONTROLLER:SASL_PLAINTEXT",
     "inter.broker.listener.name": "PLAINTEXT",
@@ -117,11 +117,12 @@ def hold_connections(connect: Callable[[], object], count: Synchronized[int]) ->
             held.append(connect())
         count.value += 1
         time.sleep(1 / CONNECTIONS_PER_S)
-    time.sleep(wire.PATIENCE_S)
+    signal.pause()
 
 
 def flood(name: str, ports: Ports, count: Synchronized[int]) -> None:
     """Run one flood until this process is terminated."""
+    resource.setrlimit(resource.RLIMIT_NOFILE, (2 * IDLE_CONNECTIONS, resource.getrlimit(resource.RLIMIT_NOFILE)[1]))
     if name.startswith("describe-groups"):
         frame = wire.framed(ApiKey.DESCRIBE_GROUPS, 5, DescribeGroupsRequest(groups=("",) * 60_000))
         send_requests(ports.broker, "free" if name.endswith("no-quota") else "limited", frame, count)
@@ -145,18 +146,11 @@ FLOODS: Final = (
 )
 
 
-def p99_ms(producer: Client, seconds: float) -> float:
-    """Produce with acks=all, with 1 ms between requests."""
-    frame, waits_ms = wire.produce_frame(TOPIC, 0, bytes(100)), []
-    ends_s = time.monotonic() + seconds
-    while (began_s := time.monotonic()) < ends_s:
-        response = producer.exchange(frame)
-        waits_ms.append((time.monotonic() - began_s) * 1000)
-        result = decode_response_frame(ApiKey.PRODUCE, wire.PRODUCE, response).message.responses[0]
-        if result.partition_responses[0].error_code:
-            return float("inf")
-        time.sleep(0.001)
-    return wire.percentile(waits_ms, 0.99)
+def produce(producer: Client) -> ErrorCode:
+    """Produce one record with acks=all."""
+    response = producer.exchange(wire.produce_frame(TOPIC, 0, bytes(100)))
+    (result,) = decode_response_frame(ApiKey.PRODUCE, wire.PRODUCE, response).message.responses
+    return result.partition_responses[0].error_code
 
 
 def leader_epochs(client: Client) -> list[int]:
@@ -178,67 +172,30 @@ def prepare(cluster: LocalCluster, port: int) -> Client:
     topic = CreatableTopic(name=TOPIC, num_partitions=-1, replication_factor=-1, assignments=replicas)
     created = producer.call(ApiKey.CREATE_TOPICS, 7, CreateTopicsRequest(topics=(topic,), timeout_ms=60_000))
     wire.check(created.topics[0].error_code, "CreateTopics")
-    p99_ms(producer, 0.5)
+    wait_until(lambda: produce(producer) is ErrorCode.NONE)
     return producer
 
 
-class Round(NamedTuple):
-    """A quiet phase and the flooded phase after it."""
-
-    quiet_ms: float
-    flooded_ms: float
-    sent: int
-    is_fenced: bool
-
-
-def run_round(name: str, seconds: float) -> Round:
-    """Use a new cluster, because a node still works on a flood's requests after their sender has gone."""
-    with tempfile.TemporaryDirectory(prefix="ottla-bench-") as directory:
-        cluster, (metrics_port,) = LocalCluster(Path(directory), settings=SETTINGS), free_ports(1)
-        cluster.nodes[1].settings["ottla.http.listeners"] = f"HTTP://127.0.0.1:{metrics_port}"
-        broker, controller = parse_endpoints(cluster.nodes[1].settings["listeners"])
-        with cluster:
-            producer, spawning = prepare(cluster, broker.port), multiprocessing.get_context("spawn")
-            quiet_ms, epochs, count = p99_ms(producer, seconds), leader_epochs(producer), spawning.Value("i")
-            ports = Ports(broker.port, controller.port, metrics_port)
-            process = spawning.Process(target=flood, args=(name, ports, count), daemon=True)
-            process.start()
-            while not count.value and process.is_alive():
+@pytest.mark.parametrize("name", FLOODS)
+def test_a_flood_stops_no_producer_and_fences_no_broker(tmp_path: Path, name: str) -> None:
+    cluster, (metrics_port,) = LocalCluster(tmp_path, settings=SETTINGS), free_ports(1)
+    cluster.nodes[1].settings["ottla.http.listeners"] = f"HTTP://127.0.0.1:{metrics_port}"
+    broker, controller = parse_endpoints(cluster.nodes[1].settings["listeners"])
+    with cluster:
+        producer, spawning = prepare(cluster, broker.port), multiprocessing.get_context("spawn")
+        epochs, count = leader_epochs(producer), spawning.Value("i")
+        ports = Ports(broker.port, controller.port, metrics_port)
+        process = spawning.Process(target=flood, args=(name, ports, count), daemon=True)
+        process.start()
+        try:
+            wait_until(lambda: count.value or not process.is_alive())
+            until_s = time.monotonic() + FLOOD_S
+            while time.monotonic() < until_s:
+                assert produce(producer) is ErrorCode.NONE
                 time.sleep(0.01)
-            flooded_ms, is_fenced = p99_ms(producer, seconds), leader_epochs(producer) != epochs
-            if not process.is_alive():
-                raise RuntimeError(f"the flood {name} ended early")
-            sent = count.value
+            assert process.is_alive(), "the flood ended early"
+            assert leader_epochs(producer) == epochs
+        finally:
             process.terminate()
             process.join()
-            return Round(quiet_ms, flooded_ms, sent, is_fenced)
-
-
-def measure(name: str, *, rounds: int, seconds: float) -> bool:
-    """Print one line for a flood, and return whether it met the goal."""
-    quiet, flooded, sent, fenced = zip(*(run_round(name, seconds) for _ in range(rounds)), strict=True)
-    ratio = median(flooded) / median(quiet)
-    print(
-        f"{name}: {median(sent):.0f} sent, p99 {median(flooded):.2f} ms, quiet {median(quiet):.2f} ms, "
-        f"{ratio:.1f} times (goal 3), {'a broker was' if any(fenced) else 'no broker'} fenced",
-        flush=True,
-    )
-    return bool(ratio <= 3 and not any(fenced))
-
-
-def main() -> int:
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("floods", nargs="*", metavar="FLOOD", help=f"default: all of {', '.join(FLOODS)}")
-    parser.add_argument("--rounds", type=int, default=3, help="phases of each kind, of which the median counts")
-    parser.add_argument("--seconds", type=float, default=4, help="the length of a phase")
-    options = parser.parse_args()
-    if unknown := set(options.floods) - set(FLOODS):
-        parser.error(f"there is no flood {min(unknown)}")
-    resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
-    are_met = [measure(name, rounds=options.rounds, seconds=options.seconds) for name in options.floods or FLOODS]
-    print(f"load average {os.getloadavg()[0]:.1f}")
-    return 0 if all(are_met) else 1
-
-
-if __name__ == "__main__":
-    sys.exit(main())
+            producer.socket.close()

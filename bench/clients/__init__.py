@@ -1,1 +1,0 @@
-"""Client cost per record: `python -m bench.clients`."""
