@@ -62,7 +62,7 @@ WITHOUT_TARGET = (
 
 
 class Target(socketserver.ThreadingTCPServer):
-    """Records what clients send. It asks HTTP and PostgreSQL clients for a login, and hangs up on the others."""
+    """Records what clients send. It requests a login from HTTP and PostgreSQL clients, and hangs up on the others."""
 
     def __init__(self) -> None:
         super().__init__(("127.0.0.1", 0), socketserver.BaseRequestHandler)
