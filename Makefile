@@ -248,7 +248,7 @@ compat: $(NATIVE) compat-tools
 
 # The part of `make connect` that CI runs: MySQL into OpenSearch, and the systems that start in a moment.
 connect-tools:
-	tests/systems/install.sh mariadb opensearch postgresql redis nginx logrotate
+	tests/systems/install.sh helm mariadb opensearch postgresql redis nginx logrotate
 
 connect-light: $(NATIVE) $(TEST_DEPS) connect-tools
 	$(BIN)/python -m pytest -m "light and not soak" --numprocesses 2 --dist loadfile $(SLOWEST) $(PYTEST_ARGS) tests/systems
@@ -330,7 +330,7 @@ test-upgrade: $(NATIVE) compat-tools
 	$(BIN)/python -m pytest $(PYTEST_ARGS) tests/broker/integration/test_upgrade.py
 
 test-deploy: $(NATIVE) $(TEST_DEPS)
-	$(BIN)/python -m pytest $(PYTEST_ARGS) tests/systems/test_deployment.py
+	$(BIN)/python -m pytest $(PYTEST_ARGS) tests/systems/test_chart.py tests/systems/test_chart_upgrades.py tests/systems/test_deployment.py
 
 # libFuzzer with the coverage that the stable compiler can give. Findings stay in rust/fuzz/artifacts.
 # With the seed 0, libFuzzer draws one and prints it.

@@ -4,5 +4,5 @@ description: An event-streaming cluster that speaks Apache Kafka's protocol, wit
 type: application
 version: 0.1.0
 appVersion: 0.1.0
-kubeVersion: ">=1.27.0-0"
+kubeVersion: ">=1.30.0-0"
 keywords: [kafka, streaming]

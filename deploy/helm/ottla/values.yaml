@@ -9,7 +9,7 @@ image:
 fullnameOverride: ""
 clusterDomain: cluster.local
 
-# The number of brokers. A pod's ordinal is its node id.
+# The number of brokers. A pod's ordinal is its node id. Lowering it needs a decommission first.
 replicas: 3
 # How many of the first pods are also controllers: 1, 3 or 5. It cannot change after the installation.
 controllers: 3
@@ -19,6 +19,16 @@ config: {}
 #  num.partitions: 6
 #  log.retention.hours: 72
 
+# An upgrade that would stop a ready broker while another one is down fails.
+upgrade:
+  # Override: restart the brokers anyway, which can cost the quorum. Set it for one upgrade only.
+  force: false
+  # Accept the upgrade instead of failing, and let its rollout wait. It needs `admissionPolicy`.
+  wait: false
+  # Let the API server pause rollouts and reject a lower `replicas`. Without it, only `helm upgrade` checks, at its
+  # start. The policies are cluster-wide objects.
+  admissionPolicy: true
+
 persistence:
   size: 20Gi
   storageClass: "" # the cluster's default
@@ -26,8 +36,8 @@ persistence:
 auth:
   # SCRAM-SHA-512 and ACLs on all listeners. The user `admin` is a super user.
   enabled: true
-  # A secret with the keys `admin-password` and `node-password`. Without it, the chart generates one, which needs
-  # `helm install` or `helm upgrade`: `helm template` and Argo CD would generate new passwords each time.
+  # A secret with the keys `admin-password`, `node-password`, and for those services `registry-password` and
+  # `connect-password`. Without it, the chart generates one. `helm template` and Argo CD can do that only once.
   existingSecret: ""
 
 tls:
@@ -73,6 +83,7 @@ serviceMonitor:
   interval: 30s
   labels: {}
 
+# Of the brokers, and by default of Connect.
 serviceAccount:
   annotations: {} # for a cloud's workload identity
 
@@ -81,6 +92,7 @@ minReadySeconds: 10
 terminationGracePeriodSeconds: 120
 resources:
   requests: {cpu: 250m, memory: 512Mi}
+# These three apply only to the brokers. Each service has the same values.
 extraEnv: []
 extraVolumes: []
 extraVolumeMounts: []
@@ -105,32 +117,45 @@ securityContext:
   readOnlyRootFilesystem: true
   capabilities: {drop: [ALL]}
 
-# The services below take the login `admin`, with the password of `auth`. `insecure` removes it. Their `config` has
-# further lines for their properties file.
+# The cluster's users log in to the services below, over HTTPS. `insecure` removes the login. `config` has further
+# lines for a service's properties file. `tlsSecret` has the keys of `tls.existingSecret`, which is its default.
+# Without either, the chart generates certificates for the registry and Connect.
 registry:
   enabled: false
   replicas: 1
   insecure: false
+  tlsSecret: ""
   config: {}
   extraEnv: []
+  extraVolumes: []
+  extraVolumeMounts: []
   resources:
     requests: {cpu: 50m, memory: 192Mi}
 
 connect:
   enabled: false
   replicas: 1
+  # With annotations here, or with `bucket.url`, Connect has a separate service account.
+  serviceAccount:
+    annotations: {}
   insecure: false
+  tlsSecret: ""
   config: {}
   extraEnv: []
+  extraVolumes: []
+  extraVolumeMounts: []
   resources:
     requests: {cpu: 100m, memory: 256Mi}
 
-# Without `tls`, `publicUrl` or `insecure`, the console listens only on loopback, for `kubectl port-forward`.
+# Without a certificate, `publicUrl` or `insecure`, the console listens only on loopback, for `kubectl port-forward`.
 console:
   enabled: false
   publicUrl: "" # https://console.example.org, of an ingress that terminates TLS
   insecure: false # allows logins without HTTPS
+  tlsSecret: ""
   config: {}
   extraEnv: []
+  extraVolumes: []
+  extraVolumeMounts: []
   resources:
     requests: {cpu: 50m, memory: 128Mi}

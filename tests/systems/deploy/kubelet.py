@@ -1,4 +1,4 @@
-"""A real Kubernetes control plane, and a stand-in for the scheduler, the kubelet and the cluster's DNS.
+"""A stand-in for the scheduler, the kubelet and the cluster's DNS.
 
 The real controllers decide when pods are created, replaced and evicted. `Pod` runs their commands, variables, volumes
 and probes in the built image.
@@ -6,12 +6,9 @@ and probes in the built image.
 
 from __future__ import annotations
 
-import base64
 import os
 import signal
 import socket
-import ssl
-import subprocess
 import threading
 import time
 import traceback
@@ -22,18 +19,9 @@ from functools import reduce
 from pathlib import Path
 from typing import Any
 
-import httpx
-
-from ottla._auth.authority import CA_FILE, Authority
 from tests.kit.faults.hosts import sh
-from tests.kit.waiting import wait_until
 from tests.systems.deploy.containers import GATEWAY, Container, Image, Network, new_volume
-from tests.systems.servers import TOOLS
-
-NAMESPACE = "streams"
-CORE = f"/api/v1/namespaces/{NAMESPACE}"
-ZONES = ("zone-a", "zone-b", "zone-c")
-CONTROLLERS = "statefulset,disruption,endpointslice,serviceaccount,root-ca-cert-publisher"
+from tests.systems.deploy.control_plane import CORE, NAMESPACE, ZONES, ControlPlane
 
 
 def in_background(work: Any) -> None:
@@ -47,66 +35,6 @@ def in_background(work: Any) -> None:
             os._exit(1)
 
     threading.Thread(target=run, daemon=True).start()
-
-
-class ControlPlane:
-    """etcd, kube-apiserver and kube-controller-manager, with three nodes and a namespace for restricted pods."""
-
-    def __init__(self, directory: Path) -> None:
-        self.authority = Authority.create(directory / "ca")
-        self.ca, self.kubeconfig = directory / "ca" / CA_FILE, directory / "kubeconfig"
-        key = self.authority.issue("api.pem", "server", "api", hosts=[GATEWAY], days=1).path
-        (directory / "tokens").write_text("secret,admin,1,system:masters\n")
-        self.kubeconfig.write_text(f"""
-            clusters: [{{name: c, cluster: {{server: "https://{GATEWAY}:6443", certificate-authority: {self.ca}}}}}]
-            users: [{{name: u, user: {{token: secret}}}}]
-            contexts: [{{name: x, context: {{cluster: c, user: u, namespace: {NAMESPACE}}}}}]
-            current-context: x
-        """)
-
-        def start(program: str, options: str) -> None:
-            with (directory / f"{program}.log").open("wb") as log:
-                subprocess.Popen([TOOLS / "kubernetes/bin" / program, *options.split()], stdout=log, stderr=log)
-
-        start("etcd", f"--data-dir {directory}/etcd --unsafe-no-fsync")
-        start(
-            "kube-apiserver",
-            f"""--etcd-servers http://127.0.0.1:2379 --bind-address {GATEWAY} --advertise-address {GATEWAY}
-            --tls-cert-file {key} --tls-private-key-file {key} --token-auth-file {directory}/tokens
-            --authorization-mode RBAC --service-cluster-ip-range 10.96.0.0/24 --service-account-issuer https://api
-            --service-account-key-file {key} --service-account-signing-key-file {key}""",
-        )
-        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-        context.load_verify_locations(self.ca)
-        headers = {"Authorization": "Bearer secret"}
-        self.client = httpx.Client(base_url=f"https://{GATEWAY}:6443", verify=context, headers=headers, timeout=120)
-        wait_until(self._is_ready, (directory / "kube-apiserver.log").read_text, timeout_s=600, pause_s=1)
-        start(
-            "kube-controller-manager",
-            f"""--kubeconfig {self.kubeconfig} --controllers {CONTROLLERS} --leader-elect=false --secure-port 0
-            --root-ca-file {self.ca}""",
-        )
-        labels = {"pod-security.kubernetes.io/enforce": "restricted"}
-        self.post("/api/v1/namespaces", {"metadata": {"name": NAMESPACE, "labels": labels}})
-        for zone in ZONES:
-            labels = {"topology.kubernetes.io/zone": zone}
-            self.post("/api/v1/nodes", {"metadata": {"name": f"node-{zone}", "labels": labels}})
-
-    def _is_ready(self) -> bool:
-        with suppress(httpx.TransportError):
-            return self.client.get("/readyz").is_success
-        return False
-
-    def get(self, path: str) -> Any:
-        return self.client.get(path).raise_for_status().json()
-
-    def post(self, path: str, body: Mapping[str, Any]) -> Any:
-        response = self.client.post(path, json=body)
-        assert response.is_success, response.text
-        return response.json()
-
-    def secret(self, name: str) -> dict[str, str]:
-        return {k: base64.b64decode(v).decode() for k, v in self.get(f"{CORE}/secrets/{name}")["data"].items()}
 
 
 class Kubelet:
@@ -165,6 +93,10 @@ class Pod:
         self.container.stop(signal.SIGKILL)
         self._remove()
 
+    def refresh_config(self) -> None:
+        """Update the files of the chart's ConfigMap, as the kubelet does after a while."""
+        self._volume(next(volume for volume in self._pod["spec"]["volumes"] if volume["name"] == "config"))
+
     def _remove(self) -> None:
         self._api.client.request(
             "DELETE", self._path, json={"gracePeriodSeconds": 0, "preconditions": {"uid": self.uid}}
@@ -181,6 +113,9 @@ class Pod:
             assert (ran := self._start(init, volumes)).process.wait() == 0, ran.log.read_text()
         (main,) = spec["containers"]
         self.container = self._start(main, volumes)
+        if startup := main.get("startupProbe"):
+            limit_s = startup["periodSeconds"] * startup["failureThreshold"]
+            wait_until(lambda: self._probe(main, startup), self.container.log.read_text, timeout_s=limit_s, pause_s=1)
         failures, due_s = {"livenessProbe": 0, "readinessProbe": 0}, {}
         while not self.is_deleted.wait(0.5) and not self._has_crashed:
             if self.container.process.poll() is not None and not self._has_crashed:
@@ -230,8 +165,9 @@ class Pod:
         for source in volume.get("projected", {}).get("sources", [volume]):
             if "configMap" in source:
                 files |= self._api.get(f"{CORE}/configmaps/{source['configMap']['name']}")["data"]
-            if "secret" in source:
-                files |= self._api.secret(source["secret"]["secretName"])
+            if secret := source.get("secret"):
+                data = self._api.secret(secret["secretName"])
+                files |= {item["path"]: data[item["key"]] for item in secret.get("items", ())} or data
             if token := source.get("serviceAccountToken"):
                 account = f"{CORE}/serviceaccounts/{self._pod['spec']['serviceAccountName']}/token"
                 files[token["path"]] = self._api.post(account, {"spec": {}})["status"]["token"]
@@ -250,7 +186,7 @@ class Pod:
         return str(variable.get("value", ""))
 
     def _start(self, container: Mapping[str, Any], volumes: Mapping[str, Path]) -> Container:
-        environment = {"KUBERNETES_SERVICE_HOST": GATEWAY, "KUBERNETES_SERVICE_PORT": "6443"}
+        environment = {"KUBERNETES_SERVICE_HOST": GATEWAY, "KUBERNETES_SERVICE_PORT": str(self._api.port)}
         return Container(
             self._kubelet.image,
             self._kubelet.network,

@@ -1,15 +1,17 @@
-"""Installs the chart, and takes it through a cold start, a rolling restart under load and the loss of a node.
+"""Installs the chart, and runs its pods: `python -m tests.systems.deploy.kubernetes IMAGE DIRECTORY SCENARIO`.
 
-`python -m tests.systems.deploy.kubernetes IMAGE DIRECTORY`
+`tls` has three brokers: a cold start, a rolling restart under load, a lost node, scaling, and the services. `defaults`
+and `no-auth` have one broker and the services, with generated certificates.
 """
 
 from __future__ import annotations
 
-import json
 import os
+import re
 import ssl
 import subprocess
 import sys
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -22,9 +24,8 @@ from tests.kit.faults.hosts import isolated
 from tests.kit.operating import ottla, writing
 from tests.kit.waiting import wait_until
 from tests.systems.deploy.containers import GATEWAY, Image, Network, new_volume
-from tests.systems.deploy.image import ROOT
-from tests.systems.deploy.kubelet import CORE, NAMESPACE, ZONES, ControlPlane, Kubelet
-from tests.systems.servers import TOOLS
+from tests.systems.deploy.control_plane import CORE, NAMESPACE, ZONES, ControlPlane, failed, succeeded
+from tests.systems.deploy.kubelet import Kubelet
 
 DOMAIN = f"{NAMESPACE}.svc.cluster.local"
 SERVERS = f"ottla.{DOMAIN}:9092"
@@ -35,30 +36,44 @@ VALUES = {
     "minReadySeconds": 2,
     "config": {"broker.session.timeout.ms": 10_000},  # for a busy host
 }
-SERVICES = {"registry": {"enabled": True}, "connect": {"enabled": True}, "console": {"enabled": True}}
-OTHER_VALUES = {
-    "replicas": 5,
-    "auth": {"enabled": False},
-    "rack": {"source": "podLabel"},
-    "external": {"enabled": True, "insecure": True, "domain": "example.org"},
-    "bucket": {"url": "s3://bucket/prefix", "existingSecret": "aws"},
-    "serviceMonitor": {"enabled": True},
-    **SERVICES,
+SERVICES = {
+    "registry": {"enabled": True},
+    "connect": {
+        "enabled": True,
+        "config": {
+            "ottla.allowed.paths": "/tmp",
+            "offset.storage.partitions": 1,
+            "status.storage.partitions": 1,
+        },
+    },
+    "console": {"enabled": True},
 }
 
 
 class Release:
-    def __init__(self, image: Image, directory: Path) -> None:
-        self.directory, network = directory, Network(directory)
-        self.api = ControlPlane(directory)
+    def __init__(self, image: Image, directory: Path, values: dict[str, Any]) -> None:
+        self.directory, self.values, network = directory, values, Network(directory)
+        self.api = ControlPlane(directory, GATEWAY)
         self.kubelet = Kubelet(self.api, image, network, directory)
 
-    def helm(self, *words: str, values: dict[str, Any]) -> subprocess.CompletedProcess[str]:
-        command = [TOOLS / "helm/bin/helm", *words, ROOT / "deploy/helm/ottla", "--kubeconfig", self.api.kubeconfig]
-        return subprocess.run([*command, "-f-"], input=json.dumps(values), capture_output=True, text=True, check=False)
+    def upgrade(self, **values: Any) -> subprocess.CompletedProcess[str]:
+        """Upgrade with these changes, which later upgrades keep if this one succeeds."""
+        done = self.api.helm("upgrade", "--install", "ottla", values=self.values | values)
+        self.values = self.values | (values if done.returncode == 0 else {})
+        return done
 
-    def apply(self, **values: Any) -> None:
-        assert (done := self.helm("upgrade", "--install", "ottla", values=VALUES | values)).returncode == 0, done.stderr
+    def ottla(self, words: str, stdin: str = "") -> str:
+        """Run a command in the first broker's pod."""
+        return succeeded(self.kubelet.pods["ottla-0"].container.run("ottla", *words.split(), stdin=stdin))
+
+    def follow(self, text: str, wanted: str) -> None:
+        """Run the lines of kubectl commands that Helm has printed and that contain `wanted`."""
+        (line,) = (line for line in text.splitlines() if wanted in line)
+        for command in line.split("&&"):
+            if found := re.search(r" exec ottla-0 -c broker -- ottla (.*)", command):
+                self.ottla(found[1])
+            else:
+                succeeded(self.api.kubectl(*command.split()[1:]))
 
     def wait_ready(self, names: set[str]) -> None:
         wait_until(lambda: names <= self.kubelet.ready(), self.kubelet.ready, timeout_s=600, pause_s=0.5)
@@ -67,43 +82,6 @@ class Release:
         """Return the status of an eviction, which changes nothing."""
         body = {"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": name}}
         return self.api.client.post(f"{CORE}/pods/{name}/eviction?dryRun=All", json=body).status_code
-
-
-def other_values_are_accepted(release: Release) -> None:
-    """The API server validates the objects that the installation below does not have."""
-    schema = {"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": True}}
-    spec = {
-        "group": "monitoring.coreos.com",
-        "scope": "Namespaced",
-        "names": {"plural": "servicemonitors", "kind": "ServiceMonitor"},
-        "versions": [{"name": "v1", "served": True, "storage": True, "schema": schema}],
-    }
-    definition = {"metadata": {"name": "servicemonitors.monitoring.coreos.com"}, "spec": spec}
-    release.api.post("/apis/apiextensions.k8s.io/v1/customresourcedefinitions", definition)
-    rendered = release.helm("template", "other", "--namespace", NAMESPACE, values=OTHER_VALUES).stdout
-    command = [TOOLS / "kubernetes/bin/kubectl", "--kubeconfig", release.api.kubeconfig, "create", "-f-"]
-    options = ["--dry-run=server", "--validate=strict", "--warnings-as-errors"]
-    output = subprocess.check_output([*command, *options], input=rendered, text=True)
-    print(f"the API server accepts {len(output.splitlines())} objects of other values", flush=True)
-
-
-def controllers_cannot_change(release: Release) -> None:
-    """Two new controllers would form an empty cluster. No pod runs in this namespace."""
-    name, one = ("ottla", "--namespace", "voters"), {"replicas": 1, "controllers": 1}
-    options = ["--namespace", "voters", "--kubeconfig", str(release.api.kubeconfig)]
-    assert (done := release.helm("install", *name, "--create-namespace", values=one)).returncode == 0, done.stderr
-    claim = "/api/v1/namespaces/voters/persistentvolumeclaims/data-ottla-0"
-    wait_until(lambda: release.api.client.get(claim).is_success, timeout_s=300, pause_s=0.5)
-
-    rendered = release.helm("template", *name, "--show-only", "templates/brokers.yaml", values={}).stdout
-    command = [str(TOOLS / "kubernetes/bin/kubectl"), "apply", "-f-", *options]
-    done = subprocess.run(command, input=rendered, capture_output=True, text=True, check=False)
-    assert "updates to statefulset spec" in done.stderr, done
-
-    subprocess.run([str(TOOLS / "helm/bin/helm"), "uninstall", "ottla", *options], check=True)
-    assert "cannot change" in (done := release.helm("install", *name, values={})).stderr, done
-    assert (done := release.helm("install", *name, "--dry-run=server", values=one)).returncode == 0, done.stderr
-    print("the number of controllers cannot change with kubectl apply, or by installing again", flush=True)
 
 
 def cold_start(release: Release) -> None:
@@ -116,7 +94,7 @@ def cold_start(release: Release) -> None:
     api.post(f"{CORE}/secrets", {"metadata": {"name": "tls"}, "type": "kubernetes.io/tls", "stringData": files})
 
     kubelet.held = BROKERS - {"ottla-0"}
-    release.apply()
+    succeeded(release.upgrade())
     first = wait_until(lambda: kubelet.pods.get("ottla-0"), timeout_s=300)
     wait_until(
         lambda: {("/livez", 200), ("/readyz", 503)} == set(first.responses), lambda: first.responses, timeout_s=300
@@ -147,7 +125,7 @@ def cold_start(release: Release) -> None:
 
 def rolling_restart(release: Release) -> None:
     kubelet, passwords = release.kubelet, release.api.secret("ottla-auth")
-    release.apply(podAnnotations={"restart": "1"})
+    succeeded(release.upgrade(podAnnotations={"restart": "1"}))
     wait_until(lambda: len(kubelet.stopped) == 3, lambda: kubelet.stopped, timeout_s=900)
     release.wait_ready(BROKERS)
     assert kubelet.stopped == [(name, 0, BROKERS) for name in sorted(BROKERS, reverse=True)], kubelet.stopped
@@ -161,6 +139,7 @@ def lost_node(release: Release) -> None:
     kubelet.held = {lost.name}
     lost.crash()
     wait_until(lambda: release.evict("ottla-0") == 429, pause_s=1)
+    assert "ottla-1 is not ready" in failed(release.upgrade(podAnnotations={"restart": "2"}))
     kubelet.held = set()
     release.wait_ready(BROKERS)
     assert kubelet.pods[lost.name].ip != lost.ip
@@ -169,43 +148,131 @@ def lost_node(release: Release) -> None:
     )
 
 
+def scaling(release: Release) -> None:
+    """Add a broker, remove it with the commands that Helm prints, and add it again with its old volume."""
+    kubelet = release.kubelet
+
+    def holds_replicas() -> bool:
+        with Admin(SERVERS) as admin:
+            topics = admin.topics.list_topics(internal=True)
+        return any(3 in partition.replicas for topic in topics for partition in topic.partitions.values())
+
+    def grow(*steps: str) -> None:
+        notes = succeeded(release.upgrade(replicas=4))
+        release.wait_ready({"ottla-3"})
+        for step in steps:
+            release.follow(notes, step)
+        wait_until(holds_replicas, pause_s=1)
+
+    grow("rebalance")
+    error = failed(release.upgrade(replicas=3))
+    release.follow(error, "decommission")
+    assert not holds_replicas()
+    succeeded(release.upgrade(replicas=3))
+    wait_until(lambda: release.api.client.get(f"{CORE}/pods/ottla-3").status_code == 404, timeout_s=300, pause_s=1)
+    release.follow(error, "unregister")
+    grow("--cancel", "rebalance")
+    assert [name for name, _, _ in kubelet.stopped[3:]] == ["ottla-3"], kubelet.stopped
+    print("scaling: a broker was decommissioned, and returned with its volume", flush=True)
+
+
 def services(release: Release) -> None:
-    assert "cannot change" in release.helm("upgrade", "ottla", values=VALUES | {"controllers": 1}).stderr
-    release.apply(podAnnotations={"restart": "1"}, **SERVICES)
+    kubelet, api, has_auth = release.kubelet, release.api, "auth" not in release.values
+    stopped = list(kubelet.stopped)
+    console = {"enabled": True, "tlsSecret": "" if "tls" in release.values else "ottla-registry-tls"}
+    succeeded(release.upgrade(**SERVICES | {"console": console}))
+    kubelet.pods["ottla-0"].refresh_config()
     release.wait_ready({f"ottla-{name}-0" for name in SERVICES})
-    wait_until(lambda: all(f" ottla-{name}." in release.kubelet.network.hosts.read_text() for name in SERVICES))
+    wait_until(lambda: all(f" ottla-{name}." in kubelet.network.hosts.read_text() for name in SERVICES))
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.load_verify_locations(release.api.ca)
-    login = ("admin", release.api.secret("ottla-auth")["admin-password"])
+    generated = [text for name, text in api.get(f"{CORE}/configmaps/ottla")["data"].items() if name.endswith(".crt")]
+    context.load_verify_locations(cadata="".join(generated) or api.ca.read_text())
+    context.check_hostname = not generated  # the console borrows the registry's certificate
+    passwords = api.secret("ottla-auth")
+    login = ("admin", passwords["admin-password"])
+    registry, connect = f"https://ottla-registry.{DOMAIN}:8081", f"https://ottla-connect.{DOMAIN}:8083"
+    subject, console_url = f"{registry}/subjects/orders-value/versions", f"https://ottla-console.{DOMAIN}:8080"
     with httpx.Client(verify=context, timeout=120) as client:
-        subject = f"https://ottla-registry.{DOMAIN}:8081/subjects/orders-value/versions"
-        connectors, console = f"https://ottla-connect.{DOMAIN}:8083/connectors", f"https://ottla-console.{DOMAIN}:8080"
-        assert [client.get(url).status_code for url in (subject, connectors, console)] == [401, 401, 303]
+        statuses = [client.get(url).status_code for url in (subject, f"{connect}/connectors", console_url)]
+        assert statuses == [401, 401, 303 if has_auth else 401]
         # The first write creates the transaction log, which on a busy host outlasts the registry's timeout.
         wait_until(lambda: client.post(subject, json={"schema": '"string"'}, auth=login).is_success, timeout_s=300)
-        assert client.get(connectors, auth=login).json() == []
-        form = {"user": login[0], "password": login[1]}
-        client.post(f"{console}/login", data=form, headers={"hx-request": "true"}).raise_for_status()
-        wait_until(lambda: "orders-value" in client.get(f"{console}/schemas").text, timeout_s=300, pause_s=1)
-        wait_until(lambda: "No connectors yet" in client.get(f"{console}/connectors").text, timeout_s=300, pause_s=1)
-    assert len(release.kubelet.stopped) == 3, "the brokers were restarted"
+        release.ottla("connect status")
+        if has_auth:
+            form = {"user": login[0], "password": login[1]}
+            client.post(f"{console_url}/login", data=form, headers={"hx-request": "true"}).raise_for_status()
+            connectors(release, client, connect)
+            least_rights(release, passwords)
+        for page, text in (("schemas", "orders-value"), ("connectors", "app-out" if has_auth else "No connectors yet")):
+            get = partial(client.get, f"{console_url}/{page}", auth=None if has_auth else login)
+            wait_until(lambda get=get, text=text: text in get().text, timeout_s=300, pause_s=1)
+    assert kubelet.stopped == stopped, "the brokers were restarted"
     print("registry, Connect and console: HTTPS, with a login only", flush=True)
 
 
-def main(image: Image, directory: Path) -> None:
-    release = Release(image, directory)
-    other_values_are_accepted(release)
-    controllers_cannot_change(release)
-    cold_start(release)
-    with writing(SERVERS, "load") as written:
-        rolling_restart(release)
-        lost_node(release)
-    read = ottla("consume", "load", "--from-beginning", "-n", len(written), "-b", SERVERS)
-    assert sorted(int(line) for line in read.split("\n") if line.isdecimal()) == list(range(len(written)))
-    print(f"all {len(written)} acknowledged records were read once, and no write failed", flush=True)
+def connectors(release: Release, client: httpx.Client, url: str) -> None:
+    """An ordinary user copies a file through a topic, as Avro, with no address or certificate in the connectors."""
+    release.ottla("users set app", stdin="app-password")
+    for acl in ("all topic:lines", "all group:connect-app-*"):
+        release.ottla(f"acls add app {acl}")
+    release.ottla("topics create lines")
+    worker, lines = release.kubelet.pods["ottla-connect-0"].container, "".join(f"line {n}\n" for n in range(1000))
+    succeeded(worker.run("tee", "/tmp/in.txt", stdin=lines))
+    common = {
+        "principal.service.name": "app",
+        "principal.service.password": "app-password",
+        "value.converter": "io.confluent.connect.avro.AvroConverter",
+    }
+    configs = {
+        "app-in": {"connector.class": "FileStreamSource", "file": "/tmp/in.txt", "topic": "lines"},
+        "app-out": {"connector.class": "FileStreamSink", "file": "/tmp/out.txt", "topics": "lines"},
+    }
+
+    def put(name: str, config: dict[str, str]) -> httpx.Response:
+        return client.put(f"{url}/connectors/{name}/config", json=config, auth=("app", "app-password"))
+
+    assert put("other", common | configs["app-in"]).status_code == 403
+    assert "principal.service.name" in put("app-in", configs["app-in"]).text
+    for name, config in configs.items():
+        assert (response := put(name, common | config)).is_success, response.text
+    wait_until(
+        lambda: worker.run("cat", "/tmp/out.txt").stdout == lines, worker.log.read_text, timeout_s=300, pause_s=1
+    )
+    assert "line 0" in release.ottla("consume lines --from-beginning -n 1")
+    print("a source and a sink of an ordinary user copied 1000 records as Avro", flush=True)
+
+
+def least_rights(release: Release, passwords: dict[str, str]) -> None:
+    for name in SERVICES:
+        pod = release.kubelet.pods[f"ottla-{name}-0"].container
+        held = pod.run("sh", "-c", "cat /proc/[0-9]*/environ /run/ottla/* /etc/ottla*/*").stdout
+        own = [] if name == "console" else [f"{name}-password"]
+        assert [key for key, password in passwords.items() if password in held] == own
+        if own:
+            assert "lines" not in succeeded(pod.run("ottla", "topics", "list"))
+            assert "needs Alter" in failed(pod.run("ottla", "acls", "add", "app", "all", "cluster"))
+    print("each service holds only its own password, which reaches no other topic", flush=True)
+
+
+def main(image: Image, directory: Path, scenario: str) -> None:
+    if scenario == "tls":
+        release = Release(image, directory, VALUES)
+        cold_start(release)
+        with writing(SERVERS, "load") as written:
+            rolling_restart(release)
+            lost_node(release)
+            scaling(release)
+        read = ottla("consume", "load", "--from-beginning", "-n", len(written), "-b", SERVERS)
+        assert sorted(int(line) for line in read.split("\n") if line.isdecimal()) == list(range(len(written)))
+        print(f"all {len(written)} acknowledged records were read once, and no write failed", flush=True)
+    else:
+        values = {"defaults": {}, "no-auth": {"auth": {"enabled": False}}}[scenario]
+        release = Release(image, directory, {"replicas": 1, "controllers": 1} | values)
+        succeeded(release.upgrade())
+        release.wait_ready({"ottla-0"})
     services(release)
 
 
 if __name__ == "__main__":
     isolated()
-    main(Image(Path(sys.argv[1])), new_volume(Path(sys.argv[2])))
+    main(Image(Path(sys.argv[1])), new_volume(Path(sys.argv[2])), sys.argv[3])

@@ -12,23 +12,16 @@ case $POD_IP in
   *:*) host=:: any="[::]" ;;
   *) host=0.0.0.0 any=0.0.0.0 ;;
 esac
-case ${ADMIN_PASSWORD-}${NODE_PASSWORD-} in
-  *[\"\\[:space:]]*)
-    echo "cannot start: a password in the chart's secret has a quotation mark, a backslash or white space" >&2
-    exit 1
-    ;;
-esac
-if [ -z "$ADMIN_PASSWORD" ] || [ -z "${NODE_PASSWORD-unused}" ]; then
-  echo "cannot start: a password in the chart's secret is empty" >&2
+for password in "${ADMIN_PASSWORD-x}" "${NODE_PASSWORD-x}" "${REGISTRY_PASSWORD-x}" "${CONNECT_PASSWORD-x}" \
+  "${SERVICE_PASSWORD-x}" "${HTTP_PASSWORD-x}"; do
+  case $password in
+    "") problem="is empty" ;;
+    *[\"\\[:space:]]*) problem="has a quotation mark, a backslash or white space" ;;
+    *) continue ;;
+  esac
+  echo "cannot start: a password in the chart's secret $problem" >&2
   exit 1
-fi
-
-# Ottla's commands read this file too: kubectl exec POD -- ottla topics list
-cp /etc/ottla/client.properties $client
-chmod 600 $client
-if grep -q '^sasl' $client; then
-  echo "sasl.jaas.config=$scram required username=\"admin\" password=\"$ADMIN_PASSWORD\";" >>$client
-fi
+done
 
 broker() {
   echo "node.id=$ordinal"
@@ -57,30 +50,40 @@ broker() {
   if [ -n "${NODE_PASSWORD-}" ]; then
     admin="ottla_user_admin=\"$ADMIN_PASSWORD\""
     node="username=\"node\" password=\"$NODE_PASSWORD\""
-    for name in client external; do
-      echo "listener.name.$name.scram-sha-512.sasl.jaas.config=$scram required $admin;"
-    done
+    users=$admin
+    [ -z "${REGISTRY_PASSWORD-}" ] || users="$users ottla_user_ottla-registry=\"$REGISTRY_PASSWORD\""
+    [ -z "${CONNECT_PASSWORD-}" ] || users="$users ottla_user_ottla-connect=\"$CONNECT_PASSWORD\""
+    echo "listener.name.client.scram-sha-512.sasl.jaas.config=$scram required $users;"
+    echo "listener.name.external.scram-sha-512.sasl.jaas.config=$scram required $admin;"
     for name in internal controller; do
       echo "listener.name.$name.scram-sha-512.sasl.jaas.config=$scram required $node;"
     done
   fi
 }
 
+# A service's connection file. The console has no login to the brokers: it acts as each of its users.
+connection() {
+  cat /etc/ottla/client.properties
+  if [ -n "${SERVICE_PASSWORD-}" ]; then
+    echo "sasl.username=ottla-$component"
+    echo "sasl.password=$SERVICE_PASSWORD"
+    if grep -q '^schema.registry.url=https' /etc/ottla/client.properties; then
+      echo "schema.registry.basic.auth.credentials.source=SASL_INHERIT"
+    fi
+  elif [ -n "${HTTP_PASSWORD-}" ]; then
+    sed -n 's/url=https.*//p' /etc/ottla/client.properties | while read -r prefix; do
+      echo "${prefix}basic.auth.user.info=admin:$HTTP_PASSWORD"
+    done
+  fi
+}
+
 service() {
-  echo "admin=$ADMIN_PASSWORD" >/run/ottla/passwords
-  case $component in
-    registry) sed 's/^/kafkastore./' $client ;;
-    connect)
-      cat $client
-      # Connectors must not get the worker's login, which can read the secrets of all connectors.
-      for prefix in producer consumer admin; do sed "/^bootstrap/d; /^sasl.jaas.config/d; s/^/$prefix./" $client; done
-      echo "listeners=$SCHEME://$any:8083"
-      echo "rest.advertised.host.name=$POD_NAME.$DOMAIN"
-      ;;
-    console)
-      for name in connect schema.registry; do echo "$name.basic.auth.user.info=admin:$ADMIN_PASSWORD"; done
-      ;;
-  esac
+  connection >"$client"
+  [ -z "${HTTP_PASSWORD-}" ] || echo "admin=$HTTP_PASSWORD" >/run/ottla/passwords
+  if [ "$component" = connect ]; then
+    echo "listeners=$SCHEME://$any:8083"
+    echo "rest.advertised.host.name=$POD_NAME.$DOMAIN"
+  fi
 }
 
 # Of two lines with the same key, the later one counts.
@@ -89,6 +92,10 @@ service() {
   cat "/etc/ottla/$component.properties"
 } >"$settings"
 unset OTTLA_HTTP_LISTENERS # the image's address, on loopback, would override the file's
+unset SERVICE_PASSWORD HTTP_PASSWORD # connectors must not inherit them
+if [ "$component" = broker ] && [ -n "${NODE_PASSWORD-}" ]; then
+  (python3 /etc/ottla/acls.py &) # in a subshell, so that tini reaps it
+fi
 umask 027
 shift
 

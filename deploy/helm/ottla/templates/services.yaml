@@ -4,6 +4,19 @@
 {{- if $own.enabled }}
 {{- $name := printf "%s-%s" (include "ottla.name" $) $component }}
 {{- $isExposed := or (ne $component "console") (include "ottla.consoleIsExposed" $) }}
+{{- $scheme := include "ottla.scheme" (list $ $component) }}
+{{- $account := include "ottla.serviceAccount" (list $ $component) }}
+{{- if eq $account $name }}
+---
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  name: {{ $name }}
+  labels: {{- include "ottla.labels" (list $ $component) | nindent 4 }}
+  {{- with ($own.serviceAccount).annotations }}
+  annotations: {{- toYaml . | nindent 4 }}
+  {{- end }}
+{{- end }}
 ---
 apiVersion: apps/v1
 kind: StatefulSet
@@ -19,6 +32,7 @@ spec:
   template:
     metadata: {{- include "ottla.podMetadata" (list $ $component) | nindent 6 }}
     spec:
+      serviceAccountName: {{ $account }}
       {{- include "ottla.podSpec" $ | nindent 6 }}
       containers:
         - name: {{ $component }}
@@ -33,8 +47,15 @@ spec:
             {{- end }}
           env:
             {{- include "ottla.env" $ | nindent 12 }}
+            - {name: OTTLA_CLIENT_CONFIG, value: /run/ottla/client.properties}
+            {{- if not $.Values.auth.enabled }}
+            {{- /* There is no super user then. This is the login of the HTTP ports. */}}
+            {{- include "ottla.password" (list $ "HTTP_PASSWORD" "admin") | nindent 12 }}
+            {{- else if ne $component "console" }}
+            {{- include "ottla.password" (list $ "SERVICE_PASSWORD" $component) | nindent 12 }}
+            {{- end }}
             - {name: DOMAIN, value: {{ include "ottla.host" (list $ (print "-" $component)) }}}
-            - {name: SCHEME, value: {{ include "ottla.scheme" $ }}}
+            - {name: SCHEME, value: {{ $scheme }}}
             {{- with $own.extraEnv }}{{ toYaml . | nindent 12 }}{{ end }}
           ports:
             - {name: http, containerPort: {{ $port }}}
@@ -44,8 +65,8 @@ spec:
             periodSeconds: 2
           {{- end }}
           resources: {{- toYaml $own.resources | nindent 12 }}
-          volumeMounts: {{- include "ottla.volumeMounts" $ | nindent 12 }}
-      volumes: {{- include "ottla.volumes" $ | nindent 8 }}
+          volumeMounts: {{- include "ottla.volumeMounts" (list $ $component) | nindent 12 }}
+      volumes: {{- include "ottla.volumes" (list $ $component) | nindent 8 }}
 ---
 apiVersion: v1
 kind: Service
@@ -56,6 +77,6 @@ spec:
   clusterIP: None
   selector: {{- include "ottla.selector" (list $ $component) | nindent 4 }}
   ports:
-    - {name: {{ include "ottla.scheme" $ }}, port: {{ $port }}, targetPort: http}
+    - {name: {{ $scheme }}, port: {{ $port }}, targetPort: http}
 {{- end }}
 {{- end }}
