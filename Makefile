@@ -84,7 +84,7 @@ test: announce-test $(NATIVE) $(TEST_DEPS)
 	@$(MAKE) --no-print-directory --jobs=4 test-rust $(if $(filter 0,$(SEEDS)),,test-simulation) test-python
 
 announce-test:
-	@echo "make test takes about $(if $(SLOW),12,8) minutes on two cores, after the build of \`make run\`. \`make quick\` takes one."
+	@echo "make test takes about $(if $(SLOW),15,8) minutes on two cores, after the build of \`make run\`. \`make quick\` takes one."
 
 test-rust:
 	MAKEFLAGS= $(if $(SLOW),OTTLA_SIM_RUNS=20 $(CARGO_TEST),OTTLA_SIM_RUNS=10 $(CARGO_TEST) -- --skip recovery_crashes)
@@ -143,7 +143,7 @@ check-wheel: wheel $(TEST_DEPS) $(PYTHONS:%=.tools/python-%/bin/python)
 # `make test-wheel-3.12 WHEEL_TESTS=tests/broker` chooses another Python and other tests. SLOW=1 works here too.
 WHEEL_TESTS ?= tests/cli tests/client tests/frameworks tests/streams
 # These need pyarrow, DuckDB or pyiceberg, which the tests lack on Python 3.15.
-TABLE_TESTS := tests/client/integration/test_arrow.py tests/schemas/integration/test_tables.py
+TABLE_TESTS := tests/client/integration/test_arrow.py tests/schemas/integration/test_tables.py tests/connect/test_iceberg.py
 test-wheel: test-wheel-$(lastword $(PYTHONS))
 	@$(MAKE) --no-print-directory test-wheel-$(firstword $(PYTHONS)) WHEEL_TESTS="$(TABLE_TESTS)" TEST_WORKERS=2
 

@@ -148,11 +148,9 @@ def test_a_release_downloads_only_artifacts_that_an_earlier_job_uploads() -> Non
 
     def uploads(job: dict[str, Any]) -> Iterator[str]:
         for inner in workflow(Path(job["uses"]).stem)["jobs"].values() if "uses" in job else [job]:
-            matrix = inner.get("strategy", {}).get("matrix", {})
             for step in inner.get("steps", []):
                 if "upload-artifact" in step.get("uses", ""):
-                    for libc in matrix.get("libc", [""]):
-                        yield step["with"]["name"].replace("${{ matrix.libc }}", libc)
+                    yield step["with"]["name"]
 
     for name, job in jobs.items():
         uploaded = [artifact for other in needed_by(jobs, name) for artifact in uploads(jobs[other])]

@@ -130,6 +130,7 @@ def test_a_key_type_cannot_merge_rows(table: Table) -> None:
             table.read(Topic(table.name, Change[Note], key=key), events)
 
 
+@pytest.mark.slow
 def test_the_placeholder_for_a_large_value_never_passes(table: Table) -> None:
     scalars = [STRING, BYTES, JSON, DECIMAL(2), variable_decimal(), map_of(STRING, STRING)]
     arrays = map(array, [STRING, BYTES, INT32, FLOAT64, BOOLEAN, UID, DAY, DECIMAL(2), variable_decimal()])
@@ -154,6 +155,7 @@ def test_the_search_for_a_placeholder_does_not_format_nested_lists() -> None:
     assert not is_unavailable([[{"value": [Leaf()]}]])
 
 
+@pytest.mark.slow
 def test_a_changed_column_keeps_its_value_or_fails(table: Table) -> None:
     @dataclass
     class Row:

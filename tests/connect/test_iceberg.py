@@ -180,6 +180,7 @@ def test_change_events(topic: Topic, tmp_path: Path) -> None:
     assert read(tmp_path) == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("upsert", [False, True])
 def test_files_manifests_and_snapshots_stay_few(topic: Topic, tmp_path: Path, upsert: bool) -> None:
     with Writer(topic, DirectoryStore(tmp_path), upsert=upsert, **TIDY) as writer:
@@ -219,6 +220,7 @@ def test_a_file_with_many_deleted_rows_is_rewritten(topic: Topic, tmp_path: Path
     assert (task.file.record_count, task.delete_files) == (500, set())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_cloud", [False, True])
 def test_large_files_are_read_in_ranges_after_each_restart(
     topic: Topic, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, limits: Limits, is_cloud: bool

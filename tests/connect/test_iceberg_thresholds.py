@@ -31,6 +31,7 @@ LOWERED = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("upsert", [False, True], ids=["append", "upsert"])
 def test_the_table_equals_its_topic(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, limits: Limits, upsert: bool

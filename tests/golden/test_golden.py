@@ -20,7 +20,7 @@ PROBES = all_probes()
 
 def marks_of(area: str) -> list[pytest.MarkDecorator]:
     """Mark the areas whose probes send a request for each wrong field, or for each pair of them."""
-    if area == "pairs":
+    if area in ("pairs", "odd_commits", "odd_logs", "odd_topics"):
         return [pytest.mark.soak]
     return [pytest.mark.slow] if area.startswith(("odd_", "malformed")) else []
 

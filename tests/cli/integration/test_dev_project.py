@@ -316,7 +316,7 @@ def test_an_invalid_file_starts_nothing(tmp_path: Path) -> None:
     assert not (root / ".ottla").exists()
 
 
-@pytest.mark.slow
+@pytest.mark.soak
 def test_a_killed_dev_leaves_no_process_and_no_usable_file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The project is the example in docs/dev.md, with a worker that has a child."""
     files = titled_blocks("dev.md") | {"idle.py": FILES["idle.py"]}

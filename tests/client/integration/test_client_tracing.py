@@ -209,7 +209,7 @@ with ShareConsumer(sys.argv[1], fetch_max_wait_ms=50) as jobs:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("setup", ["opentelemetry-instrument", pytest.param("module", marks=pytest.mark.slow)])
+@pytest.mark.parametrize("setup", ["opentelemetry-instrument", pytest.param("module", marks=pytest.mark.soak)])
 def test_one_trace_from_the_request_to_the_worker(tmp_path: Path, spans: Spans, setup: str) -> None:
     prefix = [] if setup == "module" else [str(Path(sys.executable).with_name(setup))]
     for name, code in ("revenue.py", REVENUE), ("worker.py", WORKER):

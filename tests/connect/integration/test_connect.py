@@ -95,6 +95,7 @@ def test_a_sink_fails_at_records_that_were_deleted_before_it_read_them(servers: 
         wait_until(lambda: lines_of(tmp_path / "out") == ["3"], timeout_s=PATIENCE_S)
 
 
+@pytest.mark.slow
 def test_connectors_survive_a_killed_worker(servers: str, tmp_path: Path) -> None:
     """The next worker resumes from the internal topics, and nothing committed is read again."""
     source = tmp_path / "in.txt"

@@ -47,6 +47,7 @@ def test_transforms_may_be_nested(tmp_path: Path) -> None:
     assert ottla(tmp_path, "validate", "orders.yaml") == "orders: valid\n"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("page", ["connect-sinks.md", "migrate.md"])
 def test_the_examples_of_other_pages_are_valid(tmp_path: Path, page: str) -> None:
     examples = re.findall(r"(?s)```yaml\n(.*?)```", (Path(__file__).parents[3] / "docs" / page).read_text())

@@ -49,6 +49,7 @@ def test_logs_through_rotation_and_restart(servers: str, tmp_path: Path) -> None
     assert [row["path"] for row in rows] == ["/4", "/5"]
 
 
+@pytest.mark.slow
 def test_syslog(servers: str, tmp_path: Path) -> None:
     port = free_port()
     settings = {"connector.class": "ottla.SyslogSource", "port": port, "topic": "syslog"}
@@ -67,6 +68,7 @@ def test_syslog(servers: str, tmp_path: Path) -> None:
     assert {row["message"] for row in rows} == {"by tcp", "by udp"}
 
 
+@pytest.mark.slow
 def test_http_push_responds_after_the_write(servers: str, tmp_path: Path) -> None:
     port = free_port()
     settings = {"connector.class": "ottla.HttpPushSource", "port": port, "topic": "pushed", "token": "secret"}
@@ -90,6 +92,7 @@ def test_http_push_responds_after_the_write(servers: str, tmp_path: Path) -> Non
     assert read_json_values(servers, "pushed", 2) == [{"id": 1}, {"id": 2}]
 
 
+@pytest.mark.slow
 def test_http_sink_retries_and_reports_rejected_records(servers: str, tmp_path: Path) -> None:
     taken: list[Any] = []
     responses = [503, 200, 400]
@@ -125,6 +128,7 @@ def test_http_sink_retries_and_reports_rejected_records(servers: str, tmp_path: 
     assert read_json_values(servers, "hooks-dead", 1) == [{"n": 1}]
 
 
+@pytest.mark.slow
 def test_mails(servers: str, tmp_path: Path) -> None:
     mails: list[str] = []
 

@@ -136,6 +136,7 @@ def test_mirror_source_copies_a_recreated_topic_from_its_beginning(old: Cluster,
     trio.run(copy, 30)  # the topic is recreated while the task is stopped
 
 
+@pytest.mark.slow
 def test_mirror_source_retains_what_the_source_retains(old: Cluster, new: Cluster, tmp_path: Path) -> None:
     topics = {"mirror-larger": similar(50), "mirror-orders": orders(3000)}
     for topic, values in topics.items():

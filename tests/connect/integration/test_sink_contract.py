@@ -35,6 +35,7 @@ def broker() -> Iterator[Inspector]:
         yield started
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("rig", "name"), [(rig, name) for rig in rigs() for name in vars(rig).get("fast", ())])
 def test_contract(rig: type[Rig], name: Any, broker: Inspector, tmp_path: Path) -> None:
     case, tolerance = name.split("-")
@@ -71,6 +72,7 @@ class Boasting(HttpSink):
     guarantees = (Guarantee("exactly once"),)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("sink", "problem"), [(Losing, "records are lost"), (Blaming, "valid records were dead"), (Boasting, "1 repeats")]
 )
@@ -114,6 +116,7 @@ def test_a_worker_shows_why_a_task_is_stalled_and_restarts_it_without_repeats(
     broker.assert_committed(f"connect-{topic}", {topic: 2})
 
 
+@pytest.mark.slow
 def test_secrets_that_a_target_quotes_reach_neither_the_log_nor_dead_letters(broker: Inspector, tmp_path: Path) -> None:
     secrets = ["the-path", "the-key", "the-password", base64.b64encode(b"u:the-password").decode()]
 

@@ -391,6 +391,7 @@ def avro_record(name: str, **fields: Any) -> dict[str, Any]:
     return {"type": "record", "name": name, "fields": parts}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("order", [[[0], [1], [0]], [[1], [0, 0]], [[1, 0, 0]]], ids=str)
 @pytest.mark.parametrize("is_converted", [False, True], ids=["in batches", "one by one"])
 @pytest.mark.parametrize("serde_of", [serializers.avro, serializers.protobuf])

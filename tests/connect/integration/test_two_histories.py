@@ -93,6 +93,7 @@ def test_a_table_continues_after_a_migration_unless_it_is_ahead_of_the_copy(ottl
         assert (stopped.status, REASON in stopped.err) == (1, True)
 
 
+@pytest.mark.slow
 def test_a_file_sink_stops(tmp_path: Path) -> None:
     config = {"name": "files", "connector.class": "FilesSink", "topics": "orders", "directory": str(tmp_path / "out")}
     config |= {"flush.size": "5", "value.converter": "AutoConverter"}

@@ -173,6 +173,7 @@ def test_why_watches_for_a_time_and_not_for_a_number_of_rounds(servers: str, mon
     assert rounds == 3
 
 
+@pytest.mark.slow
 def test_why_gives_the_command_that_ends_a_transaction(servers: str) -> None:
     def why() -> list[dict[str, str]]:
         return json.loads(ottla("why", "topic", "payments:0", "-b", servers, "--sample", "0", "--json"))
@@ -263,6 +264,7 @@ def test_dev_needs_no_slow_parser() -> None:
     assert parse(dev_app, ["--no-samples"]).keywords == defaults | {"no_samples": True}
 
 
+@pytest.mark.soak
 def test_dev_starts_four_parts_and_cleans_up_at_ctrl_c(tmp_path: Path) -> None:
     command, environment = [*OTTLA, "dev", "--port", "0"], os.environ | {"TMPDIR": str(tmp_path)}
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True, env=environment, process_group=0) as dev:

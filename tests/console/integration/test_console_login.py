@@ -243,6 +243,7 @@ def test_acls_decide_what_each_session_sees_and_does(site: Site) -> None:
     assert not re.search("denied principal=User:ann.*(QUORUM|LOG_DIRS|REASSIGNMENTS)", site.log.read_text())
 
 
+@pytest.mark.slow
 def test_sql_reads_with_the_credentials_of_the_session(site: Site) -> None:
     def run(browser: httpx.Client, query: str) -> str:
         return browser.get("/sql", params={"query": query}, headers=FORM | {"hx-trigger": "sql"}, timeout=300).text

@@ -35,6 +35,7 @@ def read(url: str) -> str:
         return str(page.read().decode())
 
 
+@pytest.mark.slow
 def test_the_lag_is_shown_with_its_age(
     broker: EmbeddedBroker,
     wire: Wire,

@@ -69,6 +69,7 @@ def test_a_task_and_its_retry_continue_the_trace(
     assert [carried(record.headers) for record in broker.records("celery")] == [request] * 2
 
 
+@pytest.mark.slow
 def test_a_clean_restart_loses_no_countdown_task(shop: Shop, admin: Admin) -> None:
     """kombu's Kafka transport commits past the countdown task, and loses it."""
     worker = shop.start("-c", "2", "--max-tasks-per-child", "1")
@@ -88,6 +89,7 @@ def test_a_clean_restart_loses_no_countdown_task(shop: Shop, admin: Admin) -> No
     assert "Traceback" not in shop.logs()
 
 
+@pytest.mark.slow
 def test_an_error_of_one_message_or_added_queue_does_not_end_a_worker(shop: Shop, admin: Admin) -> None:
     admin.queues.create("celery", max_attempts=2, backoff_ms=10)
     admin.topics.create([NewTopic(name="plain", partitions=1)])

@@ -33,6 +33,7 @@ def setting(broker: EmbeddedBroker, topic: str, name: str) -> str | None:
     return broker.admin.configs.describe(ResourceType.TOPIC, topic, keys=[name])[0].value
 
 
+@pytest.mark.slow
 def test_a_cutover_keeps_offsets_ids_and_groups(old: EmbeddedBroker, new: EmbeddedBroker, run: Any) -> None:
     fill(source := old.bootstrap_servers)
     target, only = new.bootstrap_servers, ("--topics", "orders")

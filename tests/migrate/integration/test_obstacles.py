@@ -30,6 +30,7 @@ def write_each(broker: EmbeddedBroker, topic: str, *pairs: tuple[bytes | None, b
             producer.send_and_wait(topic, value, key=key)
 
 
+@pytest.mark.slow
 def test_other_data_and_other_topics_stop_only_their_own_copy(
     old: EmbeddedBroker, new: EmbeddedBroker, run: Any
 ) -> None:
@@ -203,6 +204,7 @@ def compact(broker: EmbeddedBroker, topic: str, key: bytes, values: list[bytes |
     wait_until(is_compacted)
 
 
+@pytest.mark.slow
 def test_a_compacted_topic_needs_a_new_copy_only_if_it_has_missed_a_tombstone(
     old: EmbeddedBroker, new: EmbeddedBroker, run: Any
 ) -> None:

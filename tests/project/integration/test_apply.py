@@ -83,6 +83,7 @@ def rows_of(location: Path) -> list[int]:
     return sorted(row["cents"] for row in rows)
 
 
+@pytest.mark.slow
 def test_the_documented_project_is_applied_once_and_its_table_continues_a_sync(
     apply: Apply, ottla: Ottla, stack: Stack, tmp_path: Path
 ) -> None:

@@ -53,6 +53,7 @@ def file_of(user: str, password: str, secured: Path) -> Path:
     return file
 
 
+@pytest.mark.slow
 def test_every_broker_has_the_changes_when_the_command_ends(
     apply: Apply, secured: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -103,6 +104,7 @@ def test_rights_are_checked_first_and_are_not_taken_from_the_caller(
     assert "they would take alter on cluster:kafka-cluster from User:ops" in locking.err
 
 
+@pytest.mark.slow
 def test_the_right_to_register_a_schema_is_checked_first(
     apply: Apply, secured: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -122,6 +124,7 @@ def test_the_right_to_register_a_schema_is_checked_first(
     assert changes(runs[1]) == ["create topic prices", "create schema prices-value"]
 
 
+@pytest.mark.soak
 def test_derived_acls_suffice_for_a_source_a_streams_application_and_a_sink(
     apply: Apply, secured: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

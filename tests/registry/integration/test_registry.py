@@ -34,6 +34,7 @@ def call(method: str, url: str, body: object = None) -> tuple[int, Any]:
             return error.code, json.load(error)
 
 
+@pytest.mark.slow
 def test_schemas_survive_a_registry_restart(tmp_path: Path) -> None:
     with EmbeddedBroker(tmp_path / "data") as broker:
         with serving("registry", "-b", broker.bootstrap_servers) as url:
@@ -62,6 +63,7 @@ def register(url: str, subject: str, size: int) -> int:
     return int(response["id"])
 
 
+@pytest.mark.slow
 def test_two_registries_never_assign_an_id_twice(tmp_path: Path) -> None:
     with EmbeddedBroker(tmp_path / "data") as broker, serving("registry", "-b", broker.bootstrap_servers) as second:
         with serving("registry", "-b", broker.bootstrap_servers) as first, ThreadPoolExecutor(4) as threads:
@@ -91,6 +93,7 @@ def test_two_registries_never_assign_an_id_twice(tmp_path: Path) -> None:
         assert call("GET", f"{second}/subjects/other/versions/1?format=resolved")[1]["subject"] == "s"
 
 
+@pytest.mark.slow
 def test_registries_that_cannot_reach_each_other_fence_each_other(tmp_path: Path) -> None:
     with EmbeddedBroker(tmp_path / "data") as broker:
         arguments = ("registry", "-b", broker.bootstrap_servers, "--advertised-url", "http://127.0.0.1:1")
@@ -98,6 +101,7 @@ def test_registries_that_cannot_reach_each_other_fence_each_other(tmp_path: Path
             assert [register((first, second)[i % 2], f"s{i}", i) for i in range(6)] == [1, 2, 3, 4, 5, 6]
 
 
+@pytest.mark.slow
 def test_a_registry_does_not_warn_of_its_own_earlier_run(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
     with EmbeddedBroker(tmp_path / "data") as broker:
         port = 0

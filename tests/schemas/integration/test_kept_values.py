@@ -148,6 +148,7 @@ TIMES = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("format_", TIMES)
 def test_nanoseconds_are_kept(topic: Topic, format_: str) -> None:
     topic.add(TIMES[format_], {"at": "0001-01-01T00:00:00Z"}, {"at": FINE})

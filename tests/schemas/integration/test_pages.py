@@ -33,6 +33,7 @@ def test_example(
     assert capsys.readouterr().out.splitlines() == re.findall(r"# > (.*)", code)
 
 
+@pytest.mark.slow
 def test_commands(broker: EmbeddedBroker) -> None:
     lines = "".join(re.findall(r"(?s)```console\n(.*?)```", PAGES)).splitlines()
     script = [f'ottla() {{ {shlex.join(map(str, OTTLA))} "$@"; }}', *(line[2:] for line in lines if line[0] == "$")]

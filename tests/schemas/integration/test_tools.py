@@ -50,6 +50,7 @@ def test_consume_prints_json_up_to_a_bad_record(broker: EmbeddedBroker) -> None:
     assert re.fullmatch(r"ottla: orders-0 at offset 3 cannot be decoded: .*--skip-invalid.*\n", done.stderr)
 
 
+@pytest.mark.slow
 def test_sql_writes_parquet_only_if_it_succeeds(broker: EmbeddedBroker, tmp_path: Path) -> None:
     parquet = pytest.importorskip("pyarrow.parquet")
     query = "select country, sum(amount) as total from orders group by 1 order by 1"

@@ -179,7 +179,8 @@ def test_a_coordinator_without_the_partition_lowers_a_position_too(tmp_path: Pat
     shutil.rmtree(reserved)
     restore(settings["ottla.remote.storage.url"], directory, node_id=CONTROLLER_ID)
     with ottla.embedded(reserved, brokers=2, settings=settings) as new:  # the only replica is on the controller's node
-        assert [committed(new.admin, 5, epoch) for epoch in (0, 100_000)] == [0, 5]
+        # The first epoch after the restore depends on how often the old cluster's leader has changed.
+        assert [committed(new.admin, 5, epoch) for epoch in (0, 1_000_000)] == [0, 5]
 
 
 @pytest.mark.slow
