@@ -20,6 +20,7 @@ from pathlib import Path
 from typing import Any
 
 from tests.kit.faults.hosts import sh
+from tests.kit.waiting import wait_until
 from tests.systems.deploy.containers import GATEWAY, Container, Image, Network, new_volume
 from tests.systems.deploy.control_plane import CORE, NAMESPACE, ZONES, ControlPlane
 
