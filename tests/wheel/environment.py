@@ -9,7 +9,10 @@ import sys
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
+from importlib.metadata import distributions
 from pathlib import Path
+
+from packaging.specifiers import SpecifierSet
 
 from tests.kit.waiting import wait_until
 
@@ -55,7 +58,18 @@ class Environment:
             words += ["--upgrade", "--requirements", ROOT / "pyproject.toml"]
             words += [f"--extra={name}" for name in (extra or "").split(",") if name]
         self._uv("pip", "install", *words, f"ottla[{extra or ''}] @ {self._wheel.as_uri()}", *packages)
+        assert not (rejected := self._rejected_by_pip()), f"pip would not install these on {self._variant}: {rejected}"
         self._holds = wanted
+
+    def _rejected_by_pip(self) -> list[str]:
+        """The installed packages whose `Requires-Python` excludes this interpreter. uv ignores its upper bound."""
+        (packages,) = self._path.glob("lib/python3.*/site-packages")
+        python = packages.parent.name.removeprefix("python") + ".99"  # lower bounds are uv's to check
+        return [
+            f"{package.name} {package.version}"
+            for package in distributions(path=[str(packages)])
+            if python not in SpecifierSet(package.metadata.get("Requires-Python", ""))
+        ]
 
     def write(self, name: str, text: str) -> None:
         (self.directory / name).write_text(text)
