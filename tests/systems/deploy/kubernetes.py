@@ -23,7 +23,7 @@ from ottla.client.sync import Admin
 from tests.kit.faults.hosts import isolated
 from tests.kit.operating import ottla, writing
 from tests.kit.waiting import wait_until
-from tests.systems.deploy.containers import GATEWAY, Image, Network, new_volume
+from tests.systems.deploy.containers import GATEWAY, Container, Image, Network, new_volume
 from tests.systems.deploy.control_plane import CORE, NAMESPACE, ZONES, ControlPlane, failed, succeeded
 from tests.systems.deploy.kubelet import Kubelet
 
@@ -50,6 +50,16 @@ SERVICES = {
 }
 
 
+def run_ottla(container: Container, *words: str, stdin: str = "") -> subprocess.CompletedProcess[str]:
+    """Run a command, again if it could not connect: on a busy host, that outlasts its timeout."""
+
+    def attempt() -> subprocess.CompletedProcess[str] | None:
+        done = container.run("ottla", *words, stdin=stdin)
+        return None if "cannot be reached" in done.stderr else done
+
+    return wait_until(attempt, "the brokers cannot be reached", timeout_s=300)
+
+
 class Release:
     def __init__(self, image: Image, directory: Path, values: dict[str, Any]) -> None:
         self.directory, self.values, network = directory, values, Network(directory)
@@ -64,7 +74,7 @@ class Release:
 
     def ottla(self, words: str, stdin: str = "") -> str:
         """Run a command in the first broker's pod."""
-        return succeeded(self.kubelet.pods["ottla-0"].container.run("ottla", *words.split(), stdin=stdin))
+        return succeeded(run_ottla(self.kubelet.pods["ottla-0"].container, *words.split(), stdin=stdin))
 
     def follow(self, text: str, wanted: str) -> None:
         """Run the lines of kubectl commands that Helm has printed and that contain `wanted`."""
@@ -249,8 +259,8 @@ def least_rights(release: Release, passwords: dict[str, str]) -> None:
         own = [] if name == "console" else [f"{name}-password"]
         assert [key for key, password in passwords.items() if password in held] == own
         if own:
-            assert "lines" not in succeeded(pod.run("ottla", "topics", "list"))
-            assert "needs Alter" in failed(pod.run("ottla", "acls", "add", "app", "all", "cluster"))
+            assert "lines" not in succeeded(run_ottla(pod, "topics", "list"))
+            assert "needs Alter" in failed(run_ottla(pod, "acls", "add", "app", "all", "cluster"))
     print("each service holds only its own password, which reaches no other topic", flush=True)
 
 
