@@ -63,7 +63,7 @@ SOAK_PARTS := soak-rust soak-simulation soak-broker soak-python soak-compat soak
 
 .PHONY: run quick test announce-test test-rust test-simulation simulation test-python check wheel check-wheel test-wheel compat compat-tools \
   connect connect-light connect-tools connect-demo object-storage-demo bench bench-tools profile soak test-portable test-upgrade test-deploy fuzz docs test-site \
-  release-wheels release-sdist test-arm compile-macos coverage hooks fmt clean $(SOAK_PARTS)
+  release-wheels release-sdist test-arm test-arm-rust test-arm-wheel compile-macos coverage hooks fmt clean $(SOAK_PARTS)
 
 run: $(NATIVE)
 	@$(BIN)/ottla demo --logs-dir examples
@@ -142,7 +142,7 @@ check-wheel: wheel $(TEST_DEPS) $(PYTHONS:%=.tools/python-%/bin/python)
 
 # `make test-wheel-3.12 WHEEL_TESTS=tests/broker` chooses another Python and other tests. SLOW=1 works here too.
 WHEEL_TESTS ?= tests/cli tests/client tests/frameworks tests/streams
-# These need pyarrow, DuckDB or pyiceberg, which the tests lack on Python 3.15.
+# These run on the oldest Python, for which pyiceberg has a wheel.
 TABLE_TESTS := tests/client/integration/test_arrow.py tests/schemas/integration/test_tables.py tests/connect/test_iceberg.py
 test-wheel: test-wheel-$(lastword $(PYTHONS))
 	@$(MAKE) --no-print-directory test-wheel-$(firstword $(PYTHONS)) WHEEL_TESTS="$(TABLE_TESTS)" TEST_WORKERS=2
@@ -191,12 +191,23 @@ compile-macos: $(CROSS_TOOLS)
 	  --target aarch64-apple-darwin --out $(CROSS_DIR)/macos
 
 ARM := .tools/python-aarch64
-ARM_TESTS ?= tests/broker/storage tests/offline
+# The other storage tests start many brokers, or load a library that is compiled for the host.
+ARM_TESTS ?= $(wildcard tests/broker/storage/test_*.py) tests/offline \
+  $(patsubst %,tests/broker/storage/integration/test_%.py,data kafka_directory maintenance)
 
 $(ARM)/bin/python:
 	$(STEP) "Installing Python for aarch64" scripts/install-arm-python.sh 3.14 $(GLIBC) $(CURDIR)/$(ARM)
 
-test-arm: release-wheel-aarch64 $(TEST_DEPS) $(ARM)/bin/python
+test-arm: test-arm-wheel test-arm-rust
+
+# QEMU 7 lacks preadv2, which the test of cached reads needs.
+test-arm-rust: $(CROSS_TOOLS) $(ARM)/bin/python
+	$(call add-target,aarch64-unknown-linux-gnu)
+	$(CROSS) CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_RUNNER=$(CURDIR)/$(ARM)/bin/emulate OTTLA_SIM_RUNS=10 cargo-zigbuild test \
+	  --quiet --locked --no-fail-fast --profile quick --target aarch64-unknown-linux-gnu.$(GLIBC) --package ottla-log \
+	  --package ottla-plane --lib --test storage -- --skip recovery_crashes --skip a_cached_read_stops
+
+test-arm-wheel: release-wheel-aarch64 $(TEST_DEPS) $(ARM)/bin/python
 	$(BIN)/python -m pytest tests/wheel -k "first_record and highest" --wheel dist/*$(MANYLINUX)_aarch64.whl --python $(ARM)/bin/python
 	@$(BIN)/uv venv --quiet --clear --python $(ARM)/bin/python .tools/test-aarch64
 	$(STEP) "Installing the wheel for aarch64" $(INSTALL) .tools/test-aarch64 --group test dist/*$(MANYLINUX)_aarch64.whl

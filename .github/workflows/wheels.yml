@@ -27,6 +27,7 @@ jobs:
           - {target: aarch64, runner: ubuntu-24.04-arm}
     steps:
       - uses: actions/checkout@v6
+      - run: sh .github/pypi-metadata.sh
       - uses: actions/setup-python@v6
         with:
           python-version: "3.11"
@@ -55,6 +56,7 @@ jobs:
           - {target: aarch64, runner: ubuntu-24.04-arm}
     steps:
       - uses: actions/checkout@v6
+      - run: sh .github/pypi-metadata.sh
       - run: make LICENSE-THIRD-PARTY
       - uses: PyO3/maturin-action@v1
         with:
@@ -84,6 +86,7 @@ jobs:
           - {target: x86_64, runner: macos-15-intel}
     steps:
       - uses: actions/checkout@v6
+      - run: sh .github/pypi-metadata.sh
       - uses: actions/setup-python@v6
         with:
           python-version: "3.13"
@@ -116,6 +119,7 @@ jobs:
     timeout-minutes: 60
     steps:
       - uses: actions/checkout@v6
+      - run: sh .github/pypi-metadata.sh
       - uses: actions/setup-python@v6
         with:
           python-version: "3.11"

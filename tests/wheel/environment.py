@@ -18,7 +18,8 @@ from tests.kit.waiting import wait_until
 
 ROOT = Path(__file__).parents[2]
 UV = Path(sys.executable).with_name("uv")
-TIMEOUT_S = 180
+TIMEOUT_S = 480
+"""Long enough for `make test-arm` on a busy host: emulation makes a command about ten times slower."""
 
 
 @dataclass(frozen=True)
