@@ -193,7 +193,7 @@ compile-macos: $(CROSS_TOOLS)
 ARM := .tools/python-aarch64
 # The other storage tests start many brokers, or load a library that is compiled for the host.
 ARM_TESTS ?= $(wildcard tests/broker/storage/test_*.py) tests/offline \
-  $(patsubst %,tests/broker/storage/integration/test_%.py,data kafka_directory maintenance)
+  $(patsubst %,tests/broker/storage/integration/test_%.py,data faults kafka_directory maintenance)
 
 $(ARM)/bin/python:
 	$(STEP) "Installing Python for aarch64" scripts/install-arm-python.sh 3.14 $(GLIBC) $(CURDIR)/$(ARM)
