@@ -210,3 +210,6 @@ def test_a_parent_chart_can_include_it_twice_and_disable_it(tmp_path: Path) -> N
     both = selectors("ottla.enabled=true,Audit_log.enabled=true,Audit_log.console.enabled=true")
     assert both == {"shop-ottla": "ottla", "shop-audit-log": "audit-log", "shop-audit-log-console": "audit-log"}
     assert selectors("ottla.enabled=true,Audit_log.enabled=false") == {"shop-ottla": "ottla"}
+    # The parent chart would accept and ignore the option without its prefix.
+    text = succeeded(helm("template", "shop", tmp_path, "--set", "ottla.enabled=false,Audit_log.enabled=true"))
+    assert "--set Audit_log.upgrade.force=true" in text

@@ -76,6 +76,6 @@ from the highest ordinal down, and waits only for those that it has passed. */}}
 {{- /* Helm creates the policy after it has changed the StatefulSet, which is too late for this rollout. */}}
 {{- $waits := and $upgrade.wait (lookup "admissionregistration.k8s.io/v1" "ValidatingAdmissionPolicyBinding" "" (printf "%s.%s.rollout" (include "ottla.name" .) .Release.Namespace)) }}
 {{- with and (not $upgrade.force) (not $waits) (include "ottla.blockingPods" .) }}
-{{- fail (printf "%s %s not ready, and this upgrade would stop a ready broker too, which can cost the quorum. Repeat it when all brokers are ready. If that takes the new values, set upgrade.wait to true: the ready brokers then keep running. To restart them anyway, add --set upgrade.force=true" (replace " " ", " .) (contains " " . | ternary "are" "is")) }}
+{{- fail (printf "%s %s not ready, and this upgrade would stop a ready broker too, which can cost the quorum. Repeat it when all brokers are ready. If that takes the new values, set upgrade.wait to true: the ready brokers then keep running. To restart them anyway, add %s" (replace " " ", " .) (contains " " . | ternary "are" "is") (include "ottla.forceOption" $)) }}
 {{- end }}
 {{- end -}}

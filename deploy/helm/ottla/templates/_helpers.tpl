@@ -3,6 +3,11 @@
 {{ .Chart.Name | lower | replace "_" "-" }}
 {{- end -}}
 
+{{/* The option that sets `upgrade.force`. A parent chart ignores it without this chart's name. */}}
+{{- define "ottla.forceOption" -}}
+--set {{ if contains "/charts/" .Template.BasePath }}{{ .Chart.Name }}.{{ end }}upgrade.force=true
+{{- end -}}
+
 {{/* The prefix of all names. It leaves room for the suffixes of components, pods and revisions. */}}
 {{- define "ottla.name" -}}
 {{- $chart := include "ottla.chart" . -}}

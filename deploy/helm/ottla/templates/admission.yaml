@@ -45,7 +45,7 @@ spec:
     - expression: "!(variables.isGuarded && variables.isReady && variables.isRollout) || variables.areAllReady"
       messageExpression: >-
         oldObject.metadata.name + ' keeps running until all other brokers are ready. Delete a pod that is not ready to
-        give it the new revision. To restart the brokers anyway, upgrade with --set upgrade.force=true'
+        give it the new revision. To restart the brokers anyway, upgrade with {{ include "ottla.forceOption" $ }}'
 ---
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicyBinding

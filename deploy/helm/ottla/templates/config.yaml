@@ -12,7 +12,7 @@
 {{- end }}
 {{- if not (or .Values.auth.existingSecret $secrets.auth) }}
 {{- if and (lookup "apps/v1" "StatefulSet" .Release.Namespace $name) (not .Values.upgrade.force) }}
-{{- fail (printf "the brokers exist, but the generated secret %s-auth does not. Restarted brokers could not log in to the others with new passwords: name their secret in auth.existingSecret. To replace the passwords, with downtime, add --set upgrade.force=true and then delete all pods" $name) }}
+{{- fail (printf "the brokers exist, but the generated secret %s-auth does not. Restarted brokers could not log in to the others with new passwords: name their secret in auth.existingSecret. To replace the passwords, with downtime, add %s and then delete all pods" $name (include "ottla.forceOption" $)) }}
 {{- end }}
 {{- $passwords := dict }}
 {{- range list "admin" "node" "registry" "connect" }}
