@@ -188,6 +188,7 @@ class _Validation:
                 worker.check_task_count(int(tasks.value))
             if self.kind == "source":
                 worker.connector_offsets_topic(self.config)
+            worker.check_topics(self.config, is_sink=self.kind == "sink")
         except ConfigError as error:
             self.fail(error.name, error.message)
 

@@ -137,6 +137,19 @@ class WorkerConfig:
             raise ConfigError(OFFSETS_TOPIC, text)
         return None if topic in ("", self.offset_storage_topic) else topic
 
+    def check_topics(self, connector: Mapping[str, str], *, is_sink: bool) -> None:
+        """Raise `ConfigError` if a connector names the config topic, or would write to the status topic.
+
+        The config topic has all connectors' passwords, and a record there changes a connector without any check.
+        """
+        if self.group_id is None:
+            return
+        for name in ("topics" if is_sink else "topic", "errors.deadletterqueue.topic.name"):
+            own = {self.config_storage_topic} | (set() if name == "topics" else {self.status_storage_topic})
+            if found := own & _entries(connector.get(name, "")):
+                text = f"{name} has {min(found)}, which holds the configurations or statuses of all connectors"
+                raise ConfigError(name, f"{text}: use another topic")
+
     def check_task_count(self, count: int) -> None:
         """Raise `ConfigError` if a connector may not have this many tasks."""
         if count > self.connector_tasks_max:
@@ -334,7 +347,16 @@ class Worker:
             )
 
     def converter_settings(self) -> dict[str, str]:
-        return {k: v for k, v in self.texts.items() if k.split(".")[0] in ("key", "value", "header")}
+        """Return what `make_parts` needs: the converters' settings, and the names of a distributed worker's topics."""
+        found, config = (
+            {k: v for k, v in self.texts.items() if k.split(".")[0] in ("key", "value", "header")},
+            self.config,
+        )
+        if config.group_id is not None:
+            found["config.storage.topic"] = config.config_storage_topic
+            found["offset.storage.topic"] = config.offset_storage_topic
+            found["status.storage.topic"] = config.status_storage_topic
+        return found
 
 
 def _is_security(name: str) -> bool:

@@ -11,6 +11,7 @@ from ottla.client.sync import Admin, Producer
 from ottla.testing.broker import EmbeddedBroker
 from tests.kit.connect_worker import ConnectWorker, distributed, lines_of
 from tests.kit.secure_cluster import ACLS
+from tests.kit.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 OFFSETS = {"offsets": [{"partition": {"filename": "f"}, "offset": {"position": 1}}]}
@@ -78,3 +79,35 @@ def test_a_replay_runs_in_a_separate_process(servers: str, tmp_path: Path) -> No
         assert worker.rest.request("POST", "/connectors/with/replay")[2] == {"sent": 1, "failed": 0}
         assert lines_of(data / "out") == [str(worker.process.pid)]
         assert worker.rest.request("POST", "/connectors/without/replay")[0] == 400
+
+
+def test_no_connector_reads_or_writes_the_configurations_of_others(tmp_path: Path) -> None:
+    """The topics have other names than the default ones, which tasks must learn from their worker."""
+    names = {f"{kind}_storage_topic": f"own-{kind}" for kind in ("config", "offset", "status")}
+    (file := tmp_path / "in").write_text("hello\n")
+    source = {"connector.class": "FileStreamSource", "file": str(file), "topic": "own-data"}
+    sink = {"connector.class": "FileStreamSink", "file": str(tmp_path / "out")}
+    route = {"transforms": "r", "transforms.r.type": "RegexRouter", "transforms.r.regex": ".*"}
+    with (
+        EmbeddedBroker(tmp_path / "data") as broker,
+        distributed(f"127.0.0.1:{broker.port}", tmp_path, **names, ottla_task_restarts_max="0") as worker,
+    ):
+
+        def put(name: str, config: dict[str, str]) -> int:
+            return worker.rest.request("PUT", f"/connectors/{name}/config", config)[0]
+
+        assert put("in", source | {"password": "marker"}) == put("out", sink | {"topics.regex": "own-[cd].*"}) == 201
+        assert put("routed", source | route | {"transforms.r.replacement": "own-offset"}) == 201
+        wait_until(lambda: "hello" in lines_of(tmp_path / "out"))
+        assert lines_of(tmp_path / "out") == ["hello"]
+        worker.rest.until("/connectors/routed/status", lambda found: "is an internal topic" in str(found))
+        mirror = {"connector.class": "MirrorSource", "source.cluster.bootstrap.servers": f"127.0.0.1:{broker.port}"}
+        mirror |= {"topics": "own-config", "replication.policy.class": "IdentityReplicationPolicy"}
+        assert put("mirror", mirror) == 201
+        worker.rest.until("/connectors/mirror/status", lambda found: "a record is for own-config" in str(found))
+        for config in (
+            sink | {"topics": "t, own-config"},
+            sink | {"topics": "t", "errors.deadletterqueue.topic.name": "own-config"},
+            source | {"topic": "own-status"},
+        ):
+            assert put("other", config) == 400

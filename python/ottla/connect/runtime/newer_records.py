@@ -45,7 +45,7 @@ async def apply_newer_records(
         KafkaError: A topic cannot be read.
     """
     letters = [candidate.letter for found in candidates.values() for candidate in found]
-    names = {*await Topics(parts.common, settings).find(), *(letter.topic for letter in letters)}
+    names = {*await Topics(parts, settings).find(), *(letter.topic for letter in letters)}
     async with open_admin(settings) as admin:
         views = [view for view in await admin.topics.list_topics() if view.name in names]
     if not (partitions := [TopicPartition(view.name, number) for view in views for number in view.partitions]):

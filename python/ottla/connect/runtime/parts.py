@@ -27,6 +27,8 @@ class Parts:
     common: Mapping[str, Any]
     transforms: Transforms
     converters: Converters
+    config_topic: str = ""
+    """The config topic of a distributed worker. It has all connectors' passwords, so no `topics.regex` matches it."""
 
 
 def _internal_topics(texts: Mapping[str, str], worker: Mapping[str, str]) -> set[str]:
@@ -54,6 +56,7 @@ def make_parts(texts: Mapping[str, str], worker: Mapping[str, str]) -> Parts:
     if errors:
         raise InvalidConfig(errors)
     reserved = _internal_topics(texts, worker) if kind == "source" else None
+    config_topic = worker.get("config.storage.topic", "")
     if connector.converter:
         worker = {f"{part}.converter": connector.converter for part in ("key", "value", "header")}
     defaults = own_defaults(texts)
@@ -68,4 +71,5 @@ def make_parts(texts: Mapping[str, str], worker: Mapping[str, str]) -> Parts:
         common=common,
         transforms=Transforms(texts, reserved),
         converters=Converters(*with_default_converters(texts, worker, config, is_sink=kind == "sink")),
+        config_topic=config_topic,
     )

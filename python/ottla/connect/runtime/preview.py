@@ -100,7 +100,7 @@ async def _of_source(parts: Parts, rows: _Rows) -> None:
 
 async def _of_topics(parts: Parts, settings: Mapping[str, str], rows: _Rows) -> None:
     """Read the topics from the earliest offset, without a consumer group."""
-    names = await sink.Topics(parts.common, settings).find()
+    names = await sink.Topics(parts, settings).find()
     async with open_admin(settings) as admin:
         views = await admin.topics.describe(names)
     partitions = [TopicPartition(view.name, number) for view in views for number in view.partitions]

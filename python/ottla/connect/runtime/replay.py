@@ -210,7 +210,7 @@ class _Sink:
         rejected: Rejected = []
         restored: list[Candidate] = []
         by_key: dict[Hashable, list[Candidate]] = {}
-        topics = sink.Topics(self._parts.common, self._settings)
+        topics = sink.Topics(self._parts, self._settings)
         (poll := self._parts.converters.poll).begin()
         while letters and poll.expanded_bytes <= EXPANDED_BYTES_MAX:
             letter = letters.popleft()

@@ -218,7 +218,7 @@ class Pages:
         """Return the worker's converter settings, for `preview` and `replay`. An Ottla extension."""
         settings = self._worker.settings
         shown = masked(settings.converter_settings())
-        provided = [key for key in shown if settings.written.get(key, settings.texts[key]) != settings.texts[key]]
+        provided = [key for key in shown if key in settings.written and settings.written[key] != settings.texts[key]]
         return json_response(shown | dict.fromkeys(provided, HIDDEN))
 
     async def access(self, request: Request) -> Response:

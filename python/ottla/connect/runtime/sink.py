@@ -117,7 +117,8 @@ class Context:
 class Topics:
     """A sink's subscription: `topics`, or the topics that match `topics.regex`."""
 
-    def __init__(self, config: Mapping[str, Any], settings: Mapping[str, str]) -> None:
+    def __init__(self, parts: Parts, settings: Mapping[str, str]) -> None:
+        config, self._excluded = parts.common, parts.config_topic
         self._names: Sequence[str] = config["topics"]
         self._regex = compile_regex(config["topics.regex"]) if config["topics.regex"] else None
         self._settings = settings
@@ -129,7 +130,7 @@ class Topics:
     def includes(self, topic: str) -> bool:
         if self._regex is None:
             return topic in self._names
-        return is_valid_name(topic) and self._regex.fullmatch(topic) is not None
+        return is_valid_name(topic) and topic != self._excluded and self._regex.fullmatch(topic) is not None
 
     async def find(self) -> list[str]:
         """Return the sorted topic names, or raise `KafkaError`."""
@@ -137,7 +138,7 @@ class Topics:
             return sorted(self._names)
         async with open_admin(self._settings) as admin:
             names = [view.name for view in await admin.topics.list_topics()]
-        return sorted(name for name in names if self._regex.fullmatch(name))
+        return sorted(filter(self.includes, names))
 
 
 class SinkRunner:

@@ -15,7 +15,7 @@ import trio
 
 from ottla.client import Deliveries, Delivery, Producer
 from ottla.client.lowlevel import Event
-from ottla.connect.api import Json, SourceRecord, SourceTask, SourceValues
+from ottla.connect.api import ConnectError, Json, SourceRecord, SourceTask, SourceValues
 from ottla.connect.pipeline import Produced, StageError
 from ottla.connect.runtime.calls import Calls, Retries, is_overridden, stop_task
 from ottla.connect.runtime.parts import Parts
@@ -150,7 +150,7 @@ class SourceRunner:
         self._task, self._context, self._worker, self._producer = task, context, worker, producer
         self._transforms, self._converters = parts.transforms, parts.converters
         self._tolerance, self._retries, self._topics = tolerance, Retries(parts.common), topics
-        self._flush_interval_ms = flush_interval_ms
+        self._flush_interval_ms, self._config_topic = flush_interval_ms, parts.config_topic
         self._offsets_topics = offsets_topics
         self._transaction_interval_ms = _transaction_interval_ms(parts.common, flush_interval_ms)
         self._calls, self._can_reject = Calls(), is_overridden(task.on_rejected)
@@ -264,6 +264,12 @@ class SourceRunner:
         if self._can_reject:
             await self._calls(self._task.on_rejected, record, error.error)
 
+    async def _prepare(self, topics: set[str]) -> None:
+        """Create the missing topics. A source may take their names from its system, as a mirror does."""
+        if self._config_topic and self._config_topic in topics:
+            raise ConnectError(f"a record is for {self._config_topic}, the worker's config topic: exclude or rename it")
+        await self._topics.prepare(topics)
+
     async def _send(self, records: Sequence[SourceRecord]) -> _Sent:
         """Pass the records to the producer. This may raise `KafkaError` or `ToleranceExceeded`."""
         # A task that tolerates errors has to know which records the broker rejects.
@@ -271,11 +277,11 @@ class SourceRunner:
         if isinstance(records, SourceValues) and not (self._transforms or one_by_one):
             values = self._converters.values_to_kafka(records)
             if values and max(map(len, filter(None, values)), default=0) <= self._accepted_bytes[records.topic]:
-                await self._topics.prepare(topics := {records.topic})
+                await self._prepare(topics := {records.topic})
                 return _Sent(records, records, topics, await self._producer.send_many(values, topic=records.topic))
         polled = list(records)
         produced, kept, failure = await self._convert(polled)
-        await self._topics.prepare(topics := {record[0] for record in produced})
+        await self._prepare(topics := {record[0] for record in produced})
         deliveries: Deliveries | list[Delivery]
         if one_by_one:
             deliveries = [await send_one(self._producer, record) for record in produced]

@@ -138,7 +138,7 @@ async def _run_sink(start: Message, parts: Parts, tolerance: Tolerance, worker: 
             worker,
             consumer,
             parts,
-            topics=sink.Topics(parts.common, start["consumer"]),
+            topics=sink.Topics(parts, start["consumer"]),
             tolerance=tolerance,
             flush_interval_ms=start["flush_interval_ms"],
             accepts_loss="auto.offset.reset" in settings,

@@ -406,7 +406,9 @@ class Worker:
         texts, is_operator = await self.resolve(task.connector, config), self.access_of(config).is_operator
         consumer = settings.consumer_settings(texts, is_operator=is_operator)
         producer = settings.producer_settings(texts, is_operator=is_operator)
-        settings.check_logins(texts, is_sink=self.plugin_of(config).kind == "sink", is_operator=is_operator)
+        is_sink = self.plugin_of(config).kind == "sink"
+        settings.check_logins(texts, is_sink=is_sink, is_operator=is_operator)
+        settings.config.check_topics(texts, is_sink=is_sink)
         if (member := self._members_of_groups.pop(task, None)) is not None:
             with suppress(ValueError, OSError):  # invalid client settings, which the task reports
                 await remove_dead_member(consumer, *member)  # harmless if the member has already left
