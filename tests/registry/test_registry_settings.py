@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from pathlib import Path
+
 import pytest
 
 from ottla._config.definition import InvalidConfig
@@ -34,6 +36,8 @@ def test_a_protection_that_needs_a_jvm_is_rejected(name: str) -> None:
         "authentication.roles=admin",
         "authentication.methods=BASIC",
         "ottla.passwords.file=f",
+        "ottla.passwordfile=f",
+        "ottla.bearer.token=",
         "oauthbearer.expected.audiences=a",
         "ssl.cipher.suites=TLS_AES_256_GCM_SHA384",
         "ssl.keystore.location=f",
@@ -52,7 +56,8 @@ def test_the_registry_and_a_worker_reject_what_they_would_not_enforce(setting: s
         ("kafkastore", lambda texts: Settings(texts, None, None)),
         ("producer", lambda texts: RestPorts(Worker(texts))),
     ):
-        start(harmless | {f"{prefix}.ssl.enabled.protocols": "TLSv1.2,TLSv1.3"})
+        for versions in ("TLSv1.2,TLSv1.3", "TLSv1.2,TLSv1.1,TLSv1"):
+            start(harmless | {f"{prefix}.ssl.enabled.protocols": versions})
         name, _, text = setting.replace("CLIENT", prefix).partition("=")
         with pytest.raises(InvalidConfig, match=f"{name} would not be enforced"):
             start(harmless | {name: text})
@@ -95,3 +100,19 @@ def test_kafkastore_settings_reach_the_clients() -> None:
     store = {"bootstrap.servers": "SSL://a:1,SSL://b:1", "security.protocol": "SSL", "topic": "t", "timeout.ms": "1"}
     settings = Settings({f"kafkastore.{name}": text for name, text in store.items()}, None, 0)
     assert (settings.topic, settings.client) == ("t", {"bootstrap.servers": "a:1,b:1", "security.protocol": "SSL"})
+
+
+def test_a_secured_address_is_not_used_in_plaintext(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    with pytest.raises(InvalidConfig, match=r"set kafkastore\.security\.protocol=SASL_SSL"):
+        Settings({"kafkastore.bootstrap.servers": "SASL_SSL://a:1"}, None, None)
+    (file := tmp_path / "client.properties").write_text("bootstrap.servers=a:1\nsecurity.protocol=SSL")
+    monkeypatch.setenv("OTTLA_CLIENT_CONFIG", str(file))
+    Settings({"kafkastore.bootstrap.servers": "SSL://a:1"}, None, None)
+
+
+def test_the_extension_in_confluents_sample_file_only_gets_a_warning(caplog: pytest.LogCaptureFixture) -> None:
+    extension = "io.confluent.dekregistry.DekRegistryResourceExtension"
+    Settings({"resource.extension.class": extension}, None, None)
+    assert "no effect: resource.extension.class" in caplog.text
+    with pytest.raises(InvalidConfig, match="needs a JVM"):
+        Settings({"resource.extension.class": f"a.SecurityExtension,{extension}"}, None, None)

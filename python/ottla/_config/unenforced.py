@@ -11,7 +11,8 @@ from ottla._config.definition import ConfigError
 _RESTRICTION: Final = re.compile(
     r"(^|\.)(ssl\.(cipher\.suites|crl\.location|engine\.factory\.class|providers?|enabled\.protocols)|security\.providers)$"
 )
-_TLS_VERSIONS: Final = {"TLSv1.2", "TLSv1.3"}
+_TLS_VERSIONS: Final = ({"TLSv1.2", "TLSv1.3"}, {"TLSv1.2", "TLSv1.1", "TLSv1"})
+"""Kafka's defaults since and before TLS 1.3, which its users copy into their files. Neither is a restriction."""
 
 
 def unenforced(name: str, step: str = "remove it") -> ConfigError:
@@ -25,5 +26,5 @@ def client_tls_errors(settings: Mapping[str, str]) -> list[ConfigError]:
         unenforced(name, "Ottla's client uses TLS 1.2 and 1.3 with OpenSSL's ciphers. Restrict them on the brokers")
         for name, text in settings.items()
         if _RESTRICTION.search(name) and text.strip()
-        if not _TLS_VERSIONS.issubset(map(str.strip, text.split(",")))
+        if not any(versions.issubset(map(str.strip, text.split(","))) for versions in _TLS_VERSIONS)
     ]

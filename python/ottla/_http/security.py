@@ -102,7 +102,7 @@ KEYS: Final = by_name(
 NAMES: Final = frozenset((*KEYS, *TLS_KEYS))
 """The settings of a port, without their `listeners.https.` variants."""
 _PROTECTION: Final = re.compile(
-    r"(listeners\.https|listener\.name|ssl|authentication|(ottla\.)?oauthbearer|ottla\.(passwords?|bearer))\."
+    r"(listeners\.https|listener\.name|ssl|authentication|(ottla\.)?oauthbearer)\.|ottla\.(passw|bearer)"
     r"|confluent\.(metadata|schema\.registry\.(auth|acl))|.*authoriz|(admin\.listeners|response\.http\.headers\.config)$"
     r"|(hsts\.header|dos\.filter|network\.traffic\.rate\.limit)\.enabled?$"
 )
@@ -119,6 +119,8 @@ def check_port_settings(settings: Mapping[str, str], *, has_https: bool) -> None
     It is for services that tolerate unknown names. `has_https` says whether any of their listeners uses TLS.
     """
     for name, text in settings.items():
+        if name == "ottla.bearer.token" and not text.strip():  # as from an empty secret
+            raise InvalidConfig([unenforced(name, "it is empty, so give it a value or remove it")])
         own = name.removeprefix(_HTTPS_PREFIX)
         is_off = text.strip().lower() in ("", "false", "none") and name != "admin.listeners"  # empty: no /admin
         if is_off or not _PROTECTION.match(name) or _WITHOUT_RESTRICTION.fullmatch(own):

@@ -14,7 +14,7 @@ from ottla._http.listener import parse_listener
 from ottla._http.origin import AllowedHosts
 from ottla._http.security import NAMES, PASSWORD_FILE, PortSecurity, check_port_settings, peer_settings
 from ottla._logins import ClusterLogins
-from ottla.client.lowlevel import ADMIN
+from ottla.client.lowlevel import ADMIN, load_client_config
 from ottla.registry.changes import LEVELS
 from ottla.registry.subjects import DEFAULT_LEVEL, Defaults
 
@@ -22,6 +22,9 @@ log = logging.getLogger("ottla.registry")
 
 _STORE: Final = "kafkastore."
 _EXTENSIONS: Final = ("resource.extension.class", "resource.extension.classes", "rest.servlet.initializor.classes")
+_KEY_STORE_EXTENSION: Final = "io.confluent.dekregistry.DekRegistryResourceExtension"
+"""Confluent's sample file has it. It adds routes, and restricts nothing."""
+_SECURED: Final = ("SSL", "SASL_PLAINTEXT", "SASL_SSL")
 _LISTENER: Final = "http://127.0.0.1:8081"
 _TOPIC: Final = "_schemas"
 _LEVEL: Final = "schema.compatibility.level"
@@ -102,11 +105,20 @@ class Settings:
         """The settings of the Kafka clients."""
         if servers := store.get("bootstrap.servers"):
             self.client["bootstrap.servers"] = ",".join(part.rpartition("://")[2] for part in servers.split(","))
+            protocol = servers.rpartition("://")[0].partition("://")[0].strip().upper()
+            is_unset = protocol in _SECURED and "security.protocol" not in self.client
+            if is_unset and not load_client_config().brokers(self.client["bootstrap.servers"]).settings:
+                text = f"{_STORE}bootstrap.servers has {protocol}://, which does not select the protocol"
+                raise InvalidConfig(f"{text}: set {_STORE}security.protocol={protocol}, or remove that prefix")
         logins = ClusterLogins.of(self.client)
         self.security = PortSecurity(texts, https=is_https if "listeners" in texts else None, cluster=logins)
-        for name, text in texts.items():
+        extensions = {
+            name for name in texts if name.endswith(_EXTENSIONS) and texts[name].strip() != _KEY_STORE_EXTENSION
+        }
+        for name in sorted(extensions):
+            text = texts[name]
             is_oauth = text.strip().endswith(".AuthenticationHandler") and self.security.challenges
-            if name.endswith(_EXTENSIONS) and text.strip() and not is_oauth:  # most extensions restrict access
+            if text.strip() and not is_oauth:  # most extensions restrict access
                 raise InvalidConfig(f"{name} needs a JVM: remove it, and configure a login such as {PASSWORD_FILE}")
         check_port_settings(texts, has_https=self.security.tls is not None)
         remedy = f"set {PASSWORD_FILE} or another login in the file of --config, or pass --insecure"
@@ -119,5 +131,5 @@ class Settings:
         """For connections to other registries. A forwarded request carries its caller's login."""
         used = {*NAMES, *KEYS, *_UNSUPPORTED, *(_STORE + name for name in self.client)}
         ignored = (name for name in texts.keys() - used if not name.startswith(_KNOWN))
-        if names := sorted(name for name in ignored if not name.endswith(_EXTENSIONS)):
+        if names := sorted(name for name in ignored if name not in extensions):
             log.warning("These settings have no effect: %s", ", ".join(names))
