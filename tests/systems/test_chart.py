@@ -73,6 +73,8 @@ def test_the_linter_accepts_the_chart() -> None:
         (r"console.enabled=true,console.config.connect\.url=https://a:x@host", "connect.url would be readable"),
         (r"config.ssl\.key\.password=x${env:REST}", "would be readable"),
         (r'config.sasl\.jaas\.config=M required password="${env:A}" user_b="x";', "would be readable"),
+        (r"config.ottla\.remote\.storage\.url=az://c/p?sig=x", "would be readable"),
+        (r"config.ssl\.key\.password =x", "would be readable"),
         ("upgrade.wait=true,upgrade.admissionPolicy=false", "needs upgrade.admissionPolicy"),
         ("bucket.url=s3://key:x@b/p", "use bucket.existingSecret"),
     ],

@@ -102,11 +102,12 @@ http{{ if include "ottla.tlsSecret" . }}s{{ end }}
 {{/* A map as the lines of a properties file. YAML's numbers are floats, which would be printed as 1e+06. */}}
 {{- define "ottla.properties" -}}
 {{- range $key, $value := . }}
+{{- $key = trim $key }}
 {{- if and (kindIs "float64" $value) (ge (float64 (trimPrefix "-" (toString $value))) 9007199254740992.0) }}
 {{- fail (printf "Helm rounds a number as large as that of %s: put it in quotation marks" $key) }}
 {{- end }}
 {{- $literal := regexReplaceAll "\\$\\{[\\w.-]+:[^}]+\\}" (toString $value) "" | trim }}
-{{- $hasSecret := regexMatch "://[^/\\s@]*:[^/\\s@]+@" $literal }}
+{{- $hasSecret := regexMatch "(?i)://[^/\\s@]*:[^/\\s@]+@|(password|secret|token|[?&]sig)=[^&;\\s]" $literal }}
 {{- if hasSuffix "jaas.config" $key }}
 {{- $hasSecret = regexMatch "(?i)(password|secret|token|user_[^\\s=]*)\"?\\s*=\\s*(\"[^\"]|'[^']|[^\"'\\s;])" $literal }}
 {{- else if hasSuffix "user.info" $key }}
