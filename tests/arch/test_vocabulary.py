@@ -27,20 +27,15 @@ CANDIDATES = re.compile(r"answer|trouble|refus|damage|nobody|somebody|whoever|an
 
 EXEMPT = re.compile(r"(?i:connection_?refused|refuses_connections)|^REFUSED_S$|^SMTP")
 """Names for ECONNREFUSED, and the exceptions of smtplib."""
-NATIVE_INTERFACE = {"refuse", "refused", "is_refused", "refused_connections", "answered", "answer_time"}
 ALLOWED = {
     "python/ottla/testing/sinks/": {"refused"},  # ECONNREFUSED
-    "python/ottla/_native/": NATIVE_INTERFACE,
-    "python/ottla/broker/network/": {"refuse"},
-    "python/ottla/broker/remote/cache.py": {"answer_time"},
-    "python/ottla/client/_producer/sender.py": {"is_refused"},
-    "tests/broker/network/": {"refuse"},
 }
 """Exceptions by path prefix."""
 
 DOUBLE_QUOTED = r'"(?s:\\.|[^"\\])*"'
 IDENTIFIERS = {
     ".py": re.compile(rf"""#.*|"{{3}}(?s:.*?)"{{3}}|'{{3}}(?s:.*?)'{{3}}|{DOUBLE_QUOTED}|'(?:\\.|[^'\\])*'|(\w+)"""),
+    ".rs": re.compile(rf"""//.*|r#"(?s:.*?)"#|{DOUBLE_QUOTED}|'(?:\\.|[^'\\])'|(\w+)"""),
 }
 """By suffix. The only group is empty for a comment or a string."""
 IDENTIFIERS[".pyi"] = IDENTIFIERS[".py"]
@@ -64,6 +59,7 @@ def avoided_identifiers(text: str, suffix: str) -> set[str]:
     [
         (".py", 'wire.ask(task, "answer")  # told\nclass _NoAnswer: """Nobody."""', {"ask", "_NoAnswer"}),
         (".py", "except ConnectionRefusedError as troubleshooting: amend(mask)", set()),
+        (".rs", "fn f<'a>(is_told: &'a u8) { g('\"', \"ask\"); } // anew", {"is_told"}),
     ],
 )
 def test_only_whole_words_of_identifiers_count(suffix: str, text: str, expected: set[str]) -> None:

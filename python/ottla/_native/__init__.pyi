@@ -158,7 +158,7 @@ class DataPlane(ReplicatedPlane):
     def take_provisional(self) -> list[int]:
         """Return the sessions that were accepted above a limit since the last call. Call it after `take`.
 
-        Their first request reaches Python, which must `confirm_node` or `refuse` them.
+        Their first request reaches Python, which must `confirm_node` or `reject` them.
         """
 
     def confirm_node(self, session_id: int) -> None:
@@ -182,7 +182,7 @@ class DataPlane(ReplicatedPlane):
     def reply(self, session_id: int, request_id: int, response: bytes | None) -> None:
         """Send a response: header and body without the size prefix, or None if there is no response. Non-blocking."""
 
-    def refuse(self, session_id: int, reason: str) -> None:
+    def reject(self, session_id: int, reason: str) -> None:
         """Reject the request that Python is handling: send the earlier responses, then disconnect. Non-blocking."""
 
     def mute(self, session_id: int, until_ms: int) -> None:

@@ -145,10 +145,10 @@ class RecordAccumulator:
         Compression releases the GIL. Raises `ValueError` if the compression level is invalid.
         """
 
-    def reset_sequences(self, pending: PendingBatch, *, is_refused: bool) -> bool:
+    def reset_sequences(self, pending: PendingBatch, *, is_rejected: bool) -> bool:
         """Clear a batch's sequence numbers, and return whether it had any.
 
-        Set `is_refused` if the broker definitely did not write the batch. The next batch then reuses the numbers.
+        Set `is_rejected` if the broker definitely did not write the batch. The next batch then reuses the numbers.
         """
 
     def lend(self, node_id: int, socket: int, is_encrypted: bool, prefix: bytes) -> None:

@@ -211,5 +211,5 @@ class RemoteLog:
     def wake_readers(self, offsets: tuple[int, int], has_failed: bool) -> None:
         """Complete the fetches that wait for a range of offsets. Blocking."""
 
-    def answer_time(self, timestamp: int, found: tuple[int, int, int] | None) -> None:
+    def resolve_timestamp(self, timestamp: int, found: tuple[int, int, int] | None) -> None:
         """Record the result of a search in the bucket, for `Partition.list_offset`."""

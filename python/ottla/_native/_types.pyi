@@ -54,7 +54,7 @@ class DataPlaneMetrics(TypedDict):
     """The offset commits that were served without Python."""
     topics: dict[str, list[int]]
     """By topic with traffic: bytes in, records in, bytes out, records out, and bytes out to followers."""
-    answered: dict[int, int]
+    responded: dict[int, int]
     """Requests served from cached responses, by API key."""
     fetches_parked: int
     fetch_partition_visits: int
@@ -63,7 +63,7 @@ class DataPlaneMetrics(TypedDict):
     """Partitions that ticks, ISR checks, retention and the cleaner have examined."""
     stalls: int
     """Times that a connection had to wait because a log directory's tail was full."""
-    refused_connections: int
+    rejected_connections: int
     """Connections that the broker closed."""
     sessions: int
     fetch_sessions: int

@@ -84,7 +84,7 @@ fn world() -> (World, Vec<PartitionId>) {
 }
 
 /// Responds to the requests that were passed to Python.
-fn answer(world: &mut World, client: SessionId) {
+fn respond(world: &mut World, client: SessionId) {
     for request in world.owed.remove(&client).unwrap_or_default() {
         let correlation_id = request.correlation_id.to_be_bytes();
         if let Some(session) = world.plane.session(client) {
@@ -165,7 +165,7 @@ fn step(world: &mut World, clients: &mut [SessionId], input: &mut Input<'_>) {
             );
         }
         10 => {
-            answer(world, client);
+            respond(world, client);
             let now = world.now();
             world.plane.complete_fetch_early(client, now);
         }
@@ -189,7 +189,7 @@ fuzz_target!(|data: &[u8]| {
         world.settle();
         recover(&mut world);
         for client in &clients {
-            answer(&mut world, *client);
+            respond(&mut world, *client);
             let _ = world.take(*client);
             world.advance(*client);
         }

@@ -48,8 +48,8 @@ fuzz_target!(|data: &[u8]| {
     let mut rest = data;
     while let [name, high, low, tail @ ..] = rest {
         let size = usize::from(u16::from_be_bytes([*high, *low])).min(tail.len());
-        let (content, behind) = tail.split_at(size);
-        rest = behind;
+        let (content, after) = tail.split_at(size);
+        rest = after;
         let number = usize::from(*name & 0x7f) % NAMES.len();
         let mut content = content.to_vec();
         if *name & 0x80 == 0 && NAMES[number].ends_with(".log") {

@@ -43,10 +43,10 @@ fuzz_target!(|data: &[u8]| {
         while let Some(step) = session.next_step(0) {
             match step {
                 Step::AwaitingPython(owed) => {
-                    session.reply(owed.request_id, Some(b"answer"));
+                    session.reply(owed.request_id, Some(b"result"));
                 }
                 Step::Native(native) => read(&native.frame),
-                Step::Answered { .. } => {}
+                Step::Responded { .. } => {}
             }
         }
         assert!(session.frames().buffered_bytes() <= stream.len());

@@ -189,11 +189,11 @@ impl<H> Accumulator<H> {
             return Err(Rejection::UnknownPartition);
         }
         let queue = &mut topic.queues[partition];
-        let has_room = queue.batches.back().is_some_and(|batch| {
+        let has_capacity = queue.batches.back().is_some_and(|batch| {
             // A batch that was already sent has its sequence numbers, so it must not grow.
             batch.attempts == 0 && batch.size_bytes() + size_bytes <= self.options.batch_bytes_max
         });
-        if !has_room {
+        if !has_capacity {
             let handle = handle(&topic.name, partition as i32);
             let name = Arc::clone(&topic.name);
             let capacity_bytes = queue.usual_bytes.max(size_bytes + 64);
@@ -350,7 +350,7 @@ impl<H> Accumulator<H> {
     /// Releases a drained batch after it was acknowledged or has failed.
     pub fn release(&mut self, batch: &ProducerBatch<H>) {
         self.end_flight(batch);
-        self.forget(batch);
+        self.free(batch);
     }
 
     fn end_flight(&mut self, batch: &ProducerBatch<H>) {
@@ -358,7 +358,7 @@ impl<H> Accumulator<H> {
         self.in_flight_count -= usize::from(was_in_flight);
     }
 
-    fn forget(&mut self, batch: &ProducerBatch<H>) {
+    fn free(&mut self, batch: &ProducerBatch<H>) {
         self.buffered_bytes -= batch.size_bytes();
         let halves = self.live.entry(batch.serial).or_default();
         *halves = halves.saturating_sub(1);
@@ -415,7 +415,7 @@ impl<H> Accumulator<H> {
             }
         }
         for batch in &expired {
-            self.forget(batch);
+            self.free(batch);
         }
         expired
     }
@@ -425,7 +425,7 @@ impl<H> Accumulator<H> {
         let queues = self.topics.iter_mut().flat_map(|topic| &mut topic.queues);
         let cleared: Vec<_> = queues.flat_map(|queue| queue.batches.drain(..)).collect();
         for batch in &cleared {
-            self.forget(batch);
+            self.free(batch);
         }
         cleared
     }

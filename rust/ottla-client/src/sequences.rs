@@ -48,13 +48,13 @@ impl Sequences {
 
     /// Clears a batch's sequence numbers, and returns whether it had any.
     ///
-    /// `is_refused` means that the broker definitely has not written the batch. The next batch then reuses the sequence
+    /// `is_rejected` means that the broker definitely has not written the batch. The next batch then reuses the sequence
     /// numbers.
-    pub fn reset_sequences<H>(&mut self, batch: &mut ProducerBatch<H>, is_refused: bool) -> bool {
+    pub fn reset_sequences<H>(&mut self, batch: &mut ProducerBatch<H>, is_rejected: bool) -> bool {
         let Some(numbering) = batch.numbering.take() else {
             return false;
         };
-        if is_refused && Some(numbering.producer) == self.producer {
+        if is_rejected && Some(numbering.producer) == self.producer {
             let partition = (Arc::clone(&batch.topic), batch.partition);
             self.next.insert(partition, numbering.base_sequence);
         }
@@ -99,10 +99,10 @@ mod tests {
         let mut sequences = Sequences::default();
         sequences.restart(7, 0);
         sequences.next.insert(("t".into(), 0), i32::MAX);
-        for (is_refused, base_sequence) in [(true, i32::MAX), (false, i32::MAX), (false, 1)] {
+        for (is_rejected, base_sequence) in [(true, i32::MAX), (false, i32::MAX), (false, 1)] {
             let mut one = batch(0);
             assert_eq!(number(&mut sequences, &mut one), (7, base_sequence));
-            sequences.reset_sequences(&mut one, is_refused);
+            sequences.reset_sequences(&mut one, is_rejected);
         }
     }
 }

@@ -134,7 +134,7 @@ impl Connections {
                         Accepted::WouldBlock => listener.is_ready = false,
                         Accepted::Failed(error) => {
                             listener.accept_from_ms = now.now_ms + ACCEPT_BACKOFF_MS;
-                            self.refuse(None, error.to_string());
+                            self.reject(None, error.to_string());
                         }
                     },
                 }
@@ -172,7 +172,7 @@ impl Connections {
         if let Some(limit) = exceeded
             && (reserved != Capacity::Now || is_out_of_descriptors(socket.as_raw_fd(), true))
         {
-            return self.refuse(Some(peer.ip()), limit.to_owned());
+            return self.reject(Some(peer.ip()), limit.to_owned());
         }
         let counted = exceeded.is_none().then_some(Counted {
             peer: peer.ip(),
@@ -194,7 +194,7 @@ impl Connections {
             Ok(transport) => transport,
             Err(error) => {
                 self.release(session_id, counted);
-                return self.refuse(Some(peer.ip()), error.to_string());
+                return self.reject(Some(peer.ip()), error.to_string());
             }
         };
         if counted.is_none() {
@@ -241,7 +241,7 @@ impl Connections {
             }
             Err(error) => {
                 self.release(session_id, incoming.counted);
-                self.refuse(Some(incoming.opened.peer.ip()), error.to_string());
+                self.reject(Some(incoming.opened.peer.ip()), error.to_string());
             }
         }
     }
@@ -273,7 +273,7 @@ impl Connections {
         }
     }
 
-    fn refuse(&mut self, peer: Option<IpAddr>, reason: String) {
-        self.notifications.refused.push(RejectedConnection { peer, reason });
+    fn reject(&mut self, peer: Option<IpAddr>, reason: String) {
+        self.notifications.rejected.push(RejectedConnection { peer, reason });
     }
 }

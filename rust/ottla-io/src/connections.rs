@@ -189,17 +189,17 @@ impl Connections {
                     }
                 }
                 (Command::Reject(reason), Some(session)) => {
-                    session.refuse(reason);
+                    session.reject(reason);
                     self.schedule_slice(session_id);
                 }
-                (Command::Close, Some(_)) => drop(self.forget(session_id)),
+                (Command::Close, Some(_)) => drop(self.remove_connection(session_id)),
                 (Command::Evict, Some(_)) => self.evict(session_id),
                 (Command::Resume, Some(_)) => self.resume(session_id, now.now_ms),
                 (Command::Mute(until_ms), Some(_)) => self.core.mute(session_id, until_ms),
                 (Command::CacheResponse(cached_response), Some(session)) => session.cache_response(cached_response),
                 (Command::GrantCommits(grant), Some(session)) => session.grant_commits(grant),
-                (Command::Verified(request_id, refused), Some(_)) => {
-                    self.core.on_verified(session_id, request_id, &refused, now);
+                (Command::Verified(request_id, rejected), Some(_)) => {
+                    self.core.on_verified(session_id, request_id, &rejected, now);
                     self.schedule_slice(session_id);
                 }
                 (_, None) => {} // the client has disconnected
@@ -303,12 +303,12 @@ impl Connections {
 
     /// Closes a connection and notifies the control plane.
     pub(crate) fn end(&mut self, session_id: SessionId) {
-        let reason = self.forget(session_id);
+        let reason = self.remove_connection(session_id);
         self.notifications.closed.push((session_id, reason));
     }
 
     /// Closes a connection. Returns the reason if the broker initiated the close.
-    fn forget(&mut self, session_id: SessionId) -> Option<String> {
+    fn remove_connection(&mut self, session_id: SessionId) -> Option<String> {
         if let Some(mut connection) = self.all.remove(&session_id) {
             // Free the connection's slot before the client can notice the close.
             self.release(session_id, connection.counted.take());
@@ -338,7 +338,7 @@ impl Connections {
     pub(crate) fn end_all(&mut self) {
         self.listeners.clear();
         for session_id in self.all.keys().copied().collect::<Vec<_>>() {
-            self.forget(session_id);
+            self.remove_connection(session_id);
         }
         // It may have accepted sockets.
         drop(self.inboxes[self.thread].take());

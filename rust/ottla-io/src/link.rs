@@ -81,8 +81,8 @@ impl Link {
         } else {
             // Zero only as many bytes as one read is likely to fill, because a large frame takes many reads.
             self.received.reserve(wanted + READ_BYTES / 4);
-            let room = wanted.clamp(READ_BYTES / 4, 4 * READ_BYTES);
-            self.received.resize(start + room, 0);
+            let capacity = wanted.clamp(READ_BYTES / 4, 4 * READ_BYTES);
+            self.received.resize(start + capacity, 0);
             let read = self.socket.read(&mut self.received[start..]);
             self.received.truncate(start + *read.as_ref().unwrap_or(&0));
             read?

@@ -36,8 +36,8 @@ impl Prefetcher {
     /// Starts prefetching a file range for a session. `drain` reports when the read has finished. Dropping the returned
     /// handle cancels a read that has not started.
     pub fn submit(&self, session_id: SessionId, slice: FileSlice) -> Arc<()> {
-        let wish = Arc::new(());
-        let wanted = Arc::downgrade(&wish);
+        let interest = Arc::new(());
+        let wanted = Arc::downgrade(&interest);
         let (done, waker) = (Arc::clone(&self.done), Arc::clone(&self.waker));
         let readers = Arc::clone(&slice.readers);
         readers.submit(Box::new(move || {
@@ -53,7 +53,7 @@ impl Prefetcher {
                 waker();
             }
         }));
-        wish
+        interest
     }
 
     /// Returns the sessions whose prefetch has completed or failed.

@@ -59,7 +59,7 @@ pub struct Notifications {
     /// Closed connections, with the reason if the broker closed them.
     pub closed: Vec<(SessionId, Option<String>)>,
     /// Rejected connections.
-    pub refused: Vec<RejectedConnection>,
+    pub rejected: Vec<RejectedConnection>,
 }
 
 impl Notifications {
@@ -70,7 +70,7 @@ impl Notifications {
             && self.requests.is_empty()
             && self.unverified.is_empty()
             && self.closed.is_empty()
-            && self.refused.is_empty()
+            && self.rejected.is_empty()
     }
 
     fn size_bytes(&self) -> usize {
@@ -85,8 +85,8 @@ impl Notifications {
         self.requests.extend(notifications.requests);
         self.unverified.extend(notifications.unverified);
         self.closed.extend(notifications.closed);
-        self.refused.extend(notifications.refused);
-        self.refused.truncate(REJECTED_MAX);
+        self.rejected.extend(notifications.rejected);
+        self.rejected.truncate(REJECTED_MAX);
     }
 }
 

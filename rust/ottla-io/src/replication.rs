@@ -23,7 +23,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// The connections that fetcher threads have asked the control plane to open, each as the leader's id, host and port.
+/// The connections that fetcher threads need the control plane to open, each as the leader's id, host and port.
 #[derive(Debug)]
 struct LinkRequests {
     wanted: Mutex<Vec<(i32, String, u16)>>,
@@ -353,7 +353,7 @@ impl FetcherThread {
         Ok(true)
     }
 
-    /// Asks the control plane to open a connection if a fetch is due. If the next fetch is due later, returns the time
+    /// Requests a connection from the control plane if a fetch is due. If the next fetch is due later, returns the time
     /// to wait.
     fn request_link(&mut self, requests: &LinkRequests, now_ms: i64) -> Option<Duration> {
         let mut wait = None;

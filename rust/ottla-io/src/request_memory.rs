@@ -23,7 +23,7 @@ use crate::time_slice::BUFFERED_BYTES_MAX;
 /// while its first request is incomplete.
 const FREE_BYTES: usize = BUFFERED_BYTES_MAX;
 /// A sender is too slow if less than one of `PARTS` of its request arrives in this time. The request would take 20 s,
-/// and clients give up after 30 s.
+/// and clients time out after 30 s.
 const PART_MS: i64 = 2000;
 const PARTS: usize = 10;
 /// How long a complete request may block a lane while the connection's earlier requests are in progress.

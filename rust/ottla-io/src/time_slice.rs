@@ -185,13 +185,13 @@ impl Connections {
         let received = if !goes_on && let Some(spare) = frames.spare(SLICE_BYTES_MAX) {
             connection.transport.receive(spare, missing_bytes)?
         } else {
-            let room = if goes_on {
+            let capacity = if goes_on {
                 missing_bytes
             } else {
                 SCRATCH_BYTES.min(bytes_max)
             };
-            self.receive_scratch.reserve(room);
-            let received = connection.transport.receive(&mut self.receive_scratch, room);
+            self.receive_scratch.reserve(capacity);
+            let received = connection.transport.receive(&mut self.receive_scratch, capacity);
             if received.is_err() {
                 // Bytes decrypted before the error must not leak to the next connection that uses this buffer.
                 self.receive_scratch.clear();
@@ -275,8 +275,8 @@ impl Connections {
             return false;
         }
         // Producers and consumers are still served while the control plane is overloaded.
-        let asks = |session: &mut ottla_plane::session::pipeline::Session| !session.is_served_here();
-        if self.queue.is_full() && self.core.session(session_id).is_some_and(asks) {
+        let needs_python = |session: &mut ottla_plane::session::pipeline::Session| !session.is_served_here();
+        if self.queue.is_full() && self.core.session(session_id).is_some_and(needs_python) {
             self.held_back.push(session_id);
             return false;
         }

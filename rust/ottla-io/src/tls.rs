@@ -227,8 +227,8 @@ impl Tls {
         mut is_warm: bool,
         scratch: &mut Vec<u8>,
     ) -> io::Result<Option<Sent>> {
-        let mut room = PIECE_BYTES;
-        while room > 0 {
+        let mut capacity = PIECE_BYTES;
+        while capacity > 0 {
             let Some((first, sent)) = output.pending().next() else {
                 return Ok(Some(Sent::All));
             };
@@ -236,11 +236,11 @@ impl Tls {
                 Chunk::Bytes(bytes) => self
                     .connection
                     .writer()
-                    .write(&bytes[sent..bytes.len().min(sent + room)])?,
+                    .write(&bytes[sent..bytes.len().min(sent + capacity)])?,
                 Chunk::File(slice) => {
                     let position = slice.position + sent as u64;
                     scratch.resize(PIECE_BYTES, 0);
-                    let scratch = &mut scratch[..(slice.len - sent).min(room)];
+                    let scratch = &mut scratch[..(slice.len - sent).min(capacity)];
                     if is_warm {
                         slice.file.read_exact_at(scratch, position)?;
                     } else if slice.file.read_cached_at(scratch, position)? != Some(scratch.len()) {
@@ -256,7 +256,7 @@ impl Tls {
             };
             is_warm = false;
             output.sent(written);
-            room -= written;
+            capacity -= written;
         }
         Ok(None)
     }

@@ -96,18 +96,18 @@ impl Broker {
     }
 
     fn connect(&self) -> Client {
-        let socket = TcpStream::connect(self.address).expect("somebody listens");
+        let socket = TcpStream::connect(self.address).expect("the broker listens");
         socket.set_read_timeout(Some(TIMEOUT)).expect("a socket");
         Client(socket)
     }
 
-    /// Passes incoming notifications to `look` until it returns a value, and returns that value.
-    fn find<T>(&self, mut look: impl FnMut(Notifications) -> Option<T>) -> T {
+    /// Passes incoming notifications to `check` until it returns a value, and returns that value.
+    fn find<T>(&self, mut check: impl FnMut(Notifications) -> Option<T>) -> T {
         let started = Instant::now();
         loop {
-            assert!(started.elapsed() < TIMEOUT, "no news");
+            assert!(started.elapsed() < TIMEOUT, "no notification");
             if self.has_notifications(100)
-                && let Some(found) = look(self.plane.take(100))
+                && let Some(found) = check(self.plane.take(100))
             {
                 return found;
             }
@@ -128,7 +128,7 @@ impl Broker {
         self.find(|mut notifications| notifications.requests.pop())
     }
 
-    fn answer(&self, (session_id, request): (SessionId, ControlRequest)) {
+    fn respond(&self, (session_id, request): (SessionId, ControlRequest)) {
         let response = request.correlation_id.to_be_bytes();
         self.plane
             .send(session_id, Command::reply(request.request_id, Some(&response)));
@@ -151,9 +151,9 @@ impl Client {
     /// Returns the correlation id and the rest of the response.
     fn receive(&mut self) -> (i32, Vec<u8>) {
         let mut size = [0; 4];
-        self.0.read_exact(&mut size).expect("an answer");
+        self.0.read_exact(&mut size).expect("a response");
         let mut frame = vec![0; u32::from_be_bytes(size) as usize];
-        self.0.read_exact(&mut frame).expect("a whole answer");
+        self.0.read_exact(&mut frame).expect("a whole response");
         (
             i32::from_be_bytes(frame[..4].try_into().expect("four bytes")),
             frame.split_off(4),
@@ -247,19 +247,19 @@ fn requests_after_a_control_request_wait_for_its_response() {
     assert_eq!(request.1.correlation_id, 1);
     assert!(client.is_silent());
     assert_eq!(broker.partition.offsets().log_end_offset, 0);
-    let answered = request.0;
+    let session_id = request.0;
     broker
         .plane
-        .send(answered, Command::reply(request.1.request_id + 1, Some(&[0; 4])));
-    broker.answer(request);
+        .send(session_id, Command::reply(request.1.request_id + 1, Some(&[0; 4])));
+    broker.respond(request);
     assert_eq!(
         [client.receive().0, client.receive().0],
         [1, 2],
-        "an answer that nobody asked for is dropped"
+        "a response without a request is dropped"
     );
-    broker.answer(broker.request());
+    broker.respond(broker.request());
     assert_eq!(client.receive().0, 3);
-    broker.plane.send(answered + 100, Command::reply(1, None)); // a session that does not exist
+    broker.plane.send(session_id + 100, Command::reply(1, None)); // a session that does not exist
 }
 
 #[test]
@@ -277,7 +277,7 @@ fn the_high_watermark_is_reported_before_the_next_request_of_an_acknowledged_cli
             notifications.requests.pop()
         });
         assert!(known >= number, "{known} of {number}");
-        broker.answer(request);
+        broker.respond(request);
         other.receive();
     }
 }
@@ -298,7 +298,7 @@ fn requests_left_in_the_queue_trigger_another_wakeup() {
         notifications
             .requests
             .into_iter()
-            .for_each(|request| broker.answer(request));
+            .for_each(|request| broker.respond(request));
     }
     assert!(clients.iter_mut().all(|client| client.receive().0 == 1));
     assert!(!broker.has_notifications(50));
@@ -331,9 +331,9 @@ fn connections_above_a_limit_are_not_accepted() {
     let mut first = broker.connect();
     first.produce(1);
     assert!(broker.connect().is_over());
-    let refused = broker.find(|mut notifications| notifications.refused.pop());
+    let rejected = broker.find(|mut notifications| notifications.rejected.pop());
     assert_eq!(
-        refused,
+        rejected,
         RejectedConnection {
             peer: Some(broker.address.ip()),
             reason: "max.connections.per.ip".to_owned()
@@ -361,7 +361,7 @@ fn a_client_is_served_only_after_authentication() {
     let (session_id, request) = broker.request();
     assert_eq!((request.api_key, broker.partition.offsets().log_end_offset), (0, 0));
     broker.plane.lock().core.admit(session_id, Admission::Everything);
-    broker.answer((session_id, request));
+    broker.respond((session_id, request));
     assert_eq!(client.receive().0, 1);
     assert_eq!(produce_result(&client.receive().1), (0, 0));
 }
@@ -375,8 +375,8 @@ fn a_muted_connection_is_not_served_until_the_mute_ends() {
     let now_ms = broker.plane.lock().now().now_ms;
     let began = Instant::now();
     broker.plane.send(session_id, Command::Mute(now_ms + 300));
-    broker.answer((session_id, request));
-    assert_eq!(client.receive().0, 1, "the answer leaves");
+    broker.respond((session_id, request));
+    assert_eq!(client.receive().0, 1, "the response leaves");
     client.produce(2);
     assert!(began.elapsed() >= Duration::from_millis(299));
 }
@@ -396,7 +396,7 @@ fn an_idle_connection_is_closed() {
     assert!(idle.is_over());
     let reason = broker.find(|mut notifications| notifications.closed.pop());
     assert_eq!(reason.1.as_deref(), Some("idle"));
-    broker.answer(request);
+    broker.respond(request);
     assert_eq!(waiting.receive().0, 1);
 }
 

@@ -206,7 +206,7 @@ mod tests {
     fn a_value_cleared_during_its_fetch_goes_only_to_earlier_callers() {
         let slot = Slot::default();
         let fetched = slot.get_or_fetch(|| {
-            assert_eq!(slot.peek(), None, "nobody waits for the disk");
+            assert_eq!(slot.peek(), None, "no caller waits for the disk");
             slot.clear();
             Ok::<_, ()>(1)
         });

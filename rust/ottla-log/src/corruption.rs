@@ -49,19 +49,21 @@ pub fn classify(
             "this looks like format v{magic}, which a later version writes, and is left unchanged"
         )));
     }
-    let Some(behind) = find_batch(file, bad_at + 1, size_bytes, next_offset, on_reached)? else {
+    let Some(next_position) = find_batch(file, bad_at + 1, size_bytes, next_offset, on_reached)? else {
         return Ok(Verdict::Torn);
     };
     if after_power_failure {
         // The valid batch that follows may start inside a lost (zeroed) sector, because its offset and length fields
         // begin with zeros. So include those zeros in the range that is checked.
         let mut start = [0; LOG_OVERHEAD];
-        file.read_exact_at(&mut start, behind)?;
-        if has_lost_sector(file, bad_at, behind + zeros_at_start(&start) as u64)? {
+        file.read_exact_at(&mut start, next_position)?;
+        if has_lost_sector(file, bad_at, next_position + zeros_at_start(&start) as u64)? {
             return Ok(Verdict::Torn);
         }
     }
-    Ok(Verdict::Corrupt(format!("a whole batch follows at byte {behind}")))
+    Ok(Verdict::Corrupt(format!(
+        "a whole batch follows at byte {next_position}"
+    )))
 }
 
 /// Returns the first position in `from..end` of a complete batch, in any format, with a valid checksum and a plausible
@@ -171,13 +173,13 @@ fn is_chained(file: &dyn LogFile, position: u64, end: u64, next_offset: i64) -> 
     let mut head = [0; LOG_OVERHEAD + 5];
     file.read_exact_at(&mut head, position)?;
     let length = u32::from_be_bytes([head[8], head[9], head[10], head[11]]);
-    let behind = position + LOG_OVERHEAD as u64 + u64::from(length);
-    let read = if behind < end {
-        file.read_at(&mut head, behind)?
+    let next_position = position + LOG_OVERHEAD as u64 + u64::from(length);
+    let read = if next_position < end {
+        file.read_at(&mut head, next_position)?
     } else {
         0
     };
-    Ok(behind == end || later_magic(&head[..read], next_offset).is_some())
+    Ok(next_position == end || later_magic(&head[..read], next_offset).is_some())
 }
 
 /// Returns whether the entry's offset is plausible for a log that ends at `next_offset`.

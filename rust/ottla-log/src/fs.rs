@@ -124,14 +124,14 @@ pub trait LogFs: Send + Sync + Debug {
     fn replace(&self, path: &Path, content: &[u8], durable: bool) -> io::Result<()> {
         let mut name = path.as_os_str().to_owned();
         name.push(".tmp");
-        let beside = Path::new(&name);
-        let file = self.open(beside, OpenMode::Create)?;
+        let temporary = Path::new(&name);
+        let file = self.open(temporary, OpenMode::Create)?;
         file.truncate(0)?;
         file.write_all_at(&[IoSlice::new(content)], 0)?;
         if durable {
             file.sync_data()?;
         }
-        self.rename(beside, path)?;
+        self.rename(temporary, path)?;
         if let (true, Some(dir)) = (durable, path.parent()) {
             self.sync_dir(dir)?;
         }

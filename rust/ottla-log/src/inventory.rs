@@ -37,7 +37,7 @@ pub(crate) struct DirState {
     pub(crate) unopened: BTreeSet<TopicPartition>,
     /// Logs that failed, or failed to open, since the host booted. Each startup scans such a log fully, until it opens
     /// successfully.
-    pub(crate) refused: BTreeSet<TopicPartition>,
+    pub(crate) rejected: BTreeSet<TopicPartition>,
     /// Closed logs whose unsynced data the kernel may have dropped. The value is true once that data has been
     /// rewritten.
     pub(crate) suspect: BTreeMap<TopicPartition, bool>,

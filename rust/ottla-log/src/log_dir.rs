@@ -449,7 +449,7 @@ impl LogDir {
             let mut state = lock(&self.inventory.state);
             state.cells.remove(topic_partition);
             state.found.remove(topic_partition);
-            state.refused.remove(topic_partition);
+            state.rejected.remove(topic_partition);
             state.removals += 1;
             state.removals
         };

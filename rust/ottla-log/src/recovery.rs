@@ -423,11 +423,11 @@ impl Loader<'_> {
             )
             .map_err(reading)?
         };
-        if let Verdict::Corrupt(behind) = verdict {
+        if let Verdict::Corrupt(evidence) = verdict {
             return Err(Error::Corrupt {
                 file: format!("{}/{name}", self.context.topic_partition),
                 position: bad_at,
-                reason: format!("{reason}; {behind}"),
+                reason: format!("{reason}; {evidence}"),
             });
         }
         if !self.is_after_power_failure {

@@ -73,10 +73,10 @@ mod tests {
         let dir = Path::new("/d");
         let fs = disk(16 << 20);
         for _ in 0..2 {
-            assert!(take(&fs, dir, RESERVED_BYTES).expect("room"));
+            assert!(take(&fs, dir, RESERVED_BYTES).expect("free space"));
             assert_eq!(fs.used_bytes(), RESERVE_FILE_BYTES as u64);
         }
-        assert!(!release_if_full(&fs, dir).expect("works"), "there is room");
+        assert!(!release_if_full(&fs, dir).expect("works"), "there is free space");
         fs.set_capacity(Some(RESERVE_FILE_BYTES as u64));
         assert!(release_if_full(&fs, dir).expect("works"));
         assert_eq!(fs.used_bytes(), 0);

@@ -187,9 +187,9 @@ impl SimFs {
             match state.fault(path, operation) {
                 None => return (state, Ok(false)),
                 Some(Effect::Fails(errno)) => return (state, Err(io::Error::from_raw_os_error(errno))),
-                Some(Effect::Forgets) => {
+                Some(Effect::DropsPages) => {
                     if let Ok(number) = find_file(&state, path) {
-                        state.forget_unsynced(number);
+                        state.drop_unsynced(number);
                     }
                     return (state, Err(io::Error::from_raw_os_error(libc::EIO)));
                 }
@@ -278,9 +278,9 @@ impl LogFile for SimFile {
         } else if let Some(capacity_bytes) = state.capacity_bytes {
             let held = state.inodes.get(&self.inode).map_or(0, |inode| inode.data.len() as u64);
             let grows = (position + len as u64).saturating_sub(held);
-            let room = capacity_bytes.saturating_sub(state.used_bytes());
-            if grows > room {
-                len = len.saturating_sub((grows - room) as usize);
+            let free_bytes = capacity_bytes.saturating_sub(state.used_bytes());
+            if grows > free_bytes {
+                len = len.saturating_sub((grows - free_bytes) as usize);
                 result = Err(io::Error::from_raw_os_error(libc::ENOSPC));
             }
         }
@@ -454,7 +454,7 @@ impl LogFs for SimFs {
         let mut state = self.state();
         let run = state.run;
         state.check_up(run)?;
-        if state.faults.iter().any(|fault| fault.effect == Effect::Forgets) {
+        if state.faults.iter().any(|fault| fault.effect == Effect::DropsPages) {
             for path in state.names.keys().cloned().collect::<Vec<_>>() {
                 let met;
                 (state, met) = self.apply_fault(state, &path, Operation::Sync);

@@ -40,7 +40,7 @@ const PROBE_BYTES: usize = 64 << 10;
 /// Maximum bytes written between checks of the free space, which other programs also consume.
 const FREE_SPACE_CHECK_INTERVAL_BYTES: u64 = 1 << 20;
 /// Name of the file that the free-space probe writes.
-pub(crate) const PROBE_FILE: &str = ".room-probe";
+pub(crate) const PROBE_FILE: &str = ".space-probe";
 
 /// The job queue, the completions and the writer's state.
 pub struct WriteQueue {
@@ -337,16 +337,16 @@ impl WriteQueue {
             return Ok(true);
         }
         let available_bytes = self.files.fs.available_bytes(&self.dir)?;
-        let room_bytes = available_bytes.checked_sub(self.reserved_bytes);
+        let free_bytes = available_bytes.checked_sub(self.reserved_bytes);
         // Check more often as the free space shrinks.
-        let unchecked_bytes = room_bytes.map_or(0, |room| (room / 2).min(FREE_SPACE_CHECK_INTERVAL_BYTES));
+        let unchecked_bytes = free_bytes.map_or(0, |free| (free / 2).min(FREE_SPACE_CHECK_INTERVAL_BYTES));
         self.unchecked_bytes.store(unchecked_bytes, Ordering::Relaxed);
-        if room_bytes.is_some_and(|room| room >= RESERVE_FILE_BYTES as u64)
+        if free_bytes.is_some_and(|free| free >= RESERVE_FILE_BYTES as u64)
             && self.lacks_reserve_file.swap(false, Ordering::Relaxed)
         {
             self.background_job(BackgroundJob::CreateReserveFile);
         }
-        Ok(room_bytes.is_some())
+        Ok(free_bytes.is_some())
     }
 
     fn write_index(

@@ -212,7 +212,7 @@ impl State {
         });
     }
 
-    fn told(&mut self) -> Progress {
+    fn take_progress(&mut self) -> Progress {
         let high_watermark_moved = self.high_watermark.offset > self.reported_high_watermark;
         self.reported_high_watermark = self.high_watermark.offset;
         let written_moved = self.log.visible.offset > self.reported_visible;
@@ -485,7 +485,7 @@ impl Partition {
                     state.status = Status::Offline(reason.clone());
                     return Progress {
                         went_offline: true,
-                        ..state.told()
+                        ..state.take_progress()
                     };
                 }
             }
@@ -494,19 +494,19 @@ impl Partition {
                 state.status = Status::Offline(reason.clone());
                 return Progress {
                     went_offline: true,
-                    ..state.told()
+                    ..state.take_progress()
                 };
             }
             Outcome::Offline => {
                 return Progress {
                     went_offline: true,
-                    ..state.told()
+                    ..state.take_progress()
                 };
             }
             // A stale completion from before the log was rolled back or reloaded. That loss was already reported.
             _ => {}
         }
-        state.told()
+        state.take_progress()
     }
 
     /// Returns where failed writes have lost records since the last call. Until this is called, appends with an

@@ -45,7 +45,7 @@ impl Placement {
         let topic_partition = &options.topic_partition;
         let holds = |dir: &Arc<LogDir>| dir.contains(topic_partition);
         if let Some(log_dir) = log_dirs.iter().position(holds) {
-            let _under_way = self.begin(options.id, log_dir, wall_ms);
+            let _in_progress = self.begin(options.id, log_dir, wall_ms);
             return Ok((Partition::open(&log_dirs[log_dir], options.clone(), wall_ms)?, log_dir));
         }
         let rank = |log_dir: &usize| {
@@ -85,7 +85,7 @@ impl Placement {
         options: &PartitionOptions,
         wall_ms: i64,
     ) -> Result<Arc<Partition>, Error> {
-        let _under_way = self.begin(options.id, log_dir, wall_ms);
+        let _in_progress = self.begin(options.id, log_dir, wall_ms);
         let is_made = dir.create_partition_dir(&options.topic_partition)?;
         Partition::open(dir, options.clone(), wall_ms).inspect_err(|_| {
             if is_made {

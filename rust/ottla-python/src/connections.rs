@@ -104,7 +104,7 @@ pub fn notifications_tuple(py: Python<'_>, notifications: Notifications) -> Noti
         requests,
         unverified,
         closed,
-        refused,
+        rejected,
     } = notifications;
     let moved = moved
         .into_iter()
@@ -120,7 +120,7 @@ pub fn notifications_tuple(py: Python<'_>, notifications: Notifications) -> Noti
     let requests = requests
         .into_iter()
         .map(|(session_id, request)| (session_id, tuple(py, request)));
-    let refused = refused
+    let rejected = rejected
         .into_iter()
         .map(|it| (it.peer.map(|ip| ip.to_string()), it.reason));
     (
@@ -129,7 +129,7 @@ pub fn notifications_tuple(py: Python<'_>, notifications: Notifications) -> Noti
         requests.collect(),
         unverified.into_iter().map(unverified_tuple).collect(),
         closed,
-        refused.collect(),
+        rejected.collect(),
     )
 }
 

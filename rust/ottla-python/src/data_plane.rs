@@ -230,7 +230,7 @@ impl DataPlane {
         self.plane.send(session_id, Command::reply(request_id, response));
     }
 
-    fn refuse(&self, session_id: SessionId, reason: String) {
+    fn reject(&self, session_id: SessionId, reason: String) {
         self.plane.send(session_id, Command::Reject(reason));
     }
 
@@ -304,9 +304,9 @@ impl DataPlane {
         request: RequestTuple,
         response: &[u8],
     ) -> PyResult<CachedResponseHandle> {
-        let (cached_response, answer) = cached_response(py, request, response)?;
+        let (cached_response, handle) = cached_response(py, request, response)?;
         self.plane.send(session_id, Command::CacheResponse(cached_response));
-        Ok(answer)
+        Ok(handle)
     }
 
     #[pyo3(signature = (*, verifies))]
@@ -314,9 +314,9 @@ impl DataPlane {
         everywhere(py, &self.plane, |all| all.core.verify_transactions(verifies));
     }
 
-    fn verified(&self, session_id: SessionId, request_id: u64, refused: Vec<RejectedTuple>) {
-        let refused = refused.into_iter().map(rejected_partition).collect();
-        self.plane.send(session_id, Command::Verified(request_id, refused));
+    fn verified(&self, session_id: SessionId, request_id: u64, rejected: Vec<RejectedTuple>) {
+        let rejected = rejected.into_iter().map(rejected_partition).collect();
+        self.plane.send(session_id, Command::Verified(request_id, rejected));
     }
 
     fn oldest_transactions_ms(&self, py: Python<'_>) -> Vec<i64> {
@@ -483,13 +483,13 @@ impl DataPlane {
     fn take_offline(&self, py: Python<'_>) -> Vec<(String, i32, String)> {
         locked(py, &self.plane, |all| {
             let offline = all.core.take_offline().into_iter();
-            let told = offline.filter_map(|id| {
+            let rows = offline.filter_map(|id| {
                 let entry = all.core.entry(id)?;
                 let TopicPartition { topic, partition } = &entry.topic_partition;
                 let reason = entry.partition.offline_reason().unwrap_or_default();
                 Some((topic.to_string(), *partition, reason))
             });
-            told.collect()
+            rows.collect()
         })
     }
 
@@ -500,11 +500,11 @@ impl DataPlane {
 
     fn recovering(&self) -> Vec<(String, i32, u64, u64)> {
         let recovering = self.log_dirs.iter().flat_map(|dir| dir.recovering());
-        let told = recovering.map(|log| {
+        let rows = recovering.map(|log| {
             let TopicPartition { topic, partition } = log.topic_partition;
             (topic.to_string(), partition, log.done_bytes, log.total_bytes)
         });
-        told.collect()
+        rows.collect()
     }
 
     fn discard_partition(&self, py: Python<'_>, log_dir: usize, topic: &str, partition: i32) -> PyResult<()> {

@@ -42,12 +42,12 @@ pub fn as_dict<'py>(py: Python<'py>, plane: &Plane) -> PyResult<Bound<'py, PyDic
         topics.set_item(&**name, counters.to_vec())?;
     }
     all.set_item("topics", topics)?;
-    all.set_item("answered", metrics.answered)?;
+    all.set_item("responded", metrics.responded)?;
     all.set_item("fetches_parked", metrics.fetches_parked)?;
     all.set_item("fetch_partition_visits", metrics.fetch_partition_visits)?;
     all.set_item("periodic_partition_visits", metrics.periodic_partition_visits)?;
     all.set_item("stalls", metrics.stalls)?;
-    all.set_item("refused_connections", metrics.refused_connections)?;
+    all.set_item("rejected_connections", metrics.rejected_connections)?;
     all.set_item("latency_buckets_us", LATENCY_BUCKETS_US.to_vec())?;
     Ok(all)
 }

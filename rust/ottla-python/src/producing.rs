@@ -150,7 +150,7 @@ impl RecordAccumulator {
                     };
                     (Ok((outcome, index)), remaining)
                 }
-                Err(refusal) => (Err(refusal), Remaining::Nothing),
+                Err(rejection) => (Err(rejection), Remaining::Nothing),
             }
         };
         match remaining {
@@ -270,7 +270,7 @@ impl RecordAccumulator {
         };
         Ok(match self.take(&fields)? {
             Ok((outcome, index, timestamp_ms)) => Appended::Delivery(Delivery::new(outcome, index, 1, timestamp_ms)),
-            Err(refusal) => Appended::Rejection(refusal),
+            Err(rejection) => Appended::Rejection(rejection),
         })
     }
 
@@ -284,7 +284,7 @@ impl RecordAccumulator {
         let py = records.py();
         let none = py.None().into_bound(py);
         let mut batches: BTreeMap<*const Outcome, (Arc<Outcome>, i32, i32)> = BTreeMap::new();
-        let mut refused = None;
+        let mut rejected = None;
         let mut next = first.into_iter().next().map(Ok);
         while let Some(record) = next.take().or_else(|| records.clone().next()) {
             let record = record?;
@@ -311,8 +311,8 @@ impl RecordAccumulator {
             };
             let (outcome, index, _) = match taken {
                 Ok(taken) => taken,
-                Err(refusal) => {
-                    refused = Some((refusal, record));
+                Err(rejection) => {
+                    rejected = Some((rejection, record));
                     break;
                 }
             };
@@ -321,7 +321,7 @@ impl RecordAccumulator {
         }
         let deliveries = batches.into_values();
         let deliveries = deliveries.map(|(outcome, index, count)| Delivery::new(outcome, index, count, -1));
-        Ok((deliveries.collect(), refused))
+        Ok((deliveries.collect(), rejected))
     }
 
     fn on_checkpoint(&self) {
@@ -361,12 +361,12 @@ impl RecordAccumulator {
         bytes.map_err(|error| PyValueError::new_err(error.to_string()))
     }
 
-    #[pyo3(signature = (pending, *, is_refused))]
-    fn reset_sequences(&self, pending: &PendingBatch, is_refused: bool) -> bool {
+    #[pyo3(signature = (pending, *, is_rejected))]
+    fn reset_sequences(&self, pending: &PendingBatch, is_rejected: bool) -> bool {
         let mut batch = lock(&pending.batch);
         batch
             .as_mut()
-            .is_some_and(|batch| lock(&self.sequences).reset_sequences(batch, is_refused))
+            .is_some_and(|batch| lock(&self.sequences).reset_sequences(batch, is_rejected))
     }
 
     fn lend(&self, node_id: i32, socket: i32, is_encrypted: bool, prefix: &[u8]) {

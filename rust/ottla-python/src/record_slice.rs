@@ -112,19 +112,19 @@ impl RecordSlice {
 
     #[pyo3(signature = (*, offset=None, timestamp_ms=None))]
     fn split(&self, offset: Option<i64>, timestamp_ms: Option<i64>) -> (Self, Self) {
-        let (mut before, mut behind) = (Vec::new(), Vec::new());
+        let (mut before, mut after) = (Vec::new(), Vec::new());
         for (batch, range) in &self.runs {
             let has_reached = |index: &usize| {
                 let record = batch.records.record(*index);
-                !behind.is_empty()
+                !after.is_empty()
                     || offset.is_some_and(|offset| batch.records.offset(&record) >= offset)
                     || timestamp_ms.is_some_and(|at_ms| batch.records.timestamp_ms(&record) >= at_ms)
             };
             let cut = range.clone().find(has_reached).unwrap_or(range.end);
             before.extend((cut > range.start).then(|| (Arc::clone(batch), range.start..cut)));
-            behind.extend((cut < range.end).then(|| (Arc::clone(batch), cut..range.end)));
+            after.extend((cut < range.end).then(|| (Arc::clone(batch), cut..range.end)));
         }
-        (Self { runs: before }, Self { runs: behind })
+        (Self { runs: before }, Self { runs: after })
     }
 
     fn by_partition(&self) -> Vec<(i32, Self)> {

@@ -362,12 +362,12 @@ impl RemoteLog {
         py.detach(|| self.0.wake_readers(offsets.0..offsets.1, has_failed));
     }
 
-    fn answer_time(&self, timestamp: i64, found: Option<ListedTuple>) {
+    fn resolve_timestamp(&self, timestamp: i64, found: Option<ListedTuple>) {
         let found = found.map(|(timestamp, offset, leader_epoch)| ListedOffset {
             timestamp,
             offset,
             leader_epoch,
         });
-        self.0.answer_time(timestamp, found);
+        self.0.resolve_timestamp(timestamp, found);
     }
 }

@@ -91,7 +91,7 @@ impl SimulatedDisk {
             self.0.inject(Fault {
                 path_suffix: path.to_string_lossy().into_owned(),
                 operation: Operation::Sync,
-                effect: Effect::Forgets,
+                effect: Effect::DropsPages,
                 after: 0,
                 times: 1,
             });

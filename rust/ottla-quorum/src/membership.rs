@@ -39,13 +39,13 @@ impl Quorum {
     pub fn propose_voters(&mut self, next: &[Voter], wall_ms: i64) -> Result<Proposed, QuorumError> {
         self.wall_ms = wall_ms;
         let epoch = self.active_epoch()?;
-        let refuse = |reason: &str| {
+        let reject = |reason: &str| {
             Err(QuorumError::InvalidConfig {
                 reason: reason.to_owned(),
             })
         };
         if self.is_changing_voters() {
-            return refuse("the last change of the voters is not committed yet");
+            return reject("the last change of the voters is not committed yet");
         }
         let missing = |of: &[Voter], from: &[Voter]| {
             let is_missing = |voter: &&Voter| !from.iter().any(|other| other.is(voter.node_id, voter.directory_id));
@@ -54,7 +54,7 @@ impl Quorum {
         if !voters::are_valid(&voters::node_ids(next))
             || missing(next, self.voters()) + missing(self.voters(), next) > 1
         {
-            return refuse("voters must change one at a time and have distinct ids, and at least one must remain");
+            return reject("voters must change one at a time and have distinct ids, and at least one must remain");
         }
         if self.raft.store().history.recorded_at(i64::MAX).is_none() {
             let kind = ControlType::KraftVersion;

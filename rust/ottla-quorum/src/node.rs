@@ -340,22 +340,22 @@ impl Quorum {
         if self.writing_snapshot {
             return Ok(false);
         }
-        let refuse = |reason| Err(QuorumError::SnapshotOffset { end_offset, reason });
+        let reject = |reason| Err(QuorumError::SnapshotOffset { end_offset, reason });
         let store = self.raft.store();
         if end_offset > self.high_watermark {
-            return refuse("it is beyond the last delivered batch");
+            return reject("it is beyond the last delivered batch");
         }
         if store
             .newest_snapshot()
             .is_some_and(|newest| newest.id.end_offset >= end_offset)
         {
-            return refuse("an equal or newer snapshot exists");
+            return reject("an equal or newer snapshot exists");
         }
         let Some(index) = store.table().index_ending_at(end_offset).filter(|index| *index > 0) else {
-            return refuse("no batch ends there");
+            return reject("no batch ends there");
         };
         let Some(epoch) = store.table().epoch(index) else {
-            return refuse("no batch ends there");
+            return reject("no batch ends there");
         };
         let meta = SnapshotMeta {
             id: SnapshotId { end_offset, epoch },

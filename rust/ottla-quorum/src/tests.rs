@@ -231,7 +231,7 @@ fn the_log_before_snapshots_is_deleted_and_indexes_stay_correct() {
 
 #[test]
 fn a_corrupt_newest_snapshot_is_replaced_by_the_previous_one_and_the_log() {
-    let dir = Dir::new("snapshot-damage");
+    let dir = Dir::new("snapshot-corruption");
     let mut lone = Lone::open(&dir.0);
     let mut ends = Vec::new();
     for round in 0..2 {
@@ -278,7 +278,7 @@ fn a_torn_tail_is_truncated_but_synced_data_must_be_present() {
 
 #[test]
 fn corruption_in_the_middle_is_rejected_and_reported() {
-    let dir = Dir::new("damage");
+    let dir = Dir::new("corruption");
     let mut lone = Lone::open(&dir.0);
     lone.propose(&["a"]);
     lone.propose(&["b"]);
@@ -327,8 +327,8 @@ fn only_an_active_leader_accepts_proposals() {
     let dir = Dir::new("follower");
     let config = QuorumConfig::new(1, vec![1, 2, 3]);
     let (mut quorum, _writer, _) = Quorum::open(Arc::new(RealFs), &dir.0, &config, 0).unwrap();
-    let refused = quorum.propose(&[Bytes::from_static(b"a")], 0);
-    assert!(matches!(refused, Err(QuorumError::NotLeader { leader_id: -1, .. })));
+    let rejected = quorum.propose(&[Bytes::from_static(b"a")], 0);
+    assert!(matches!(rejected, Err(QuorumError::NotLeader { leader_id: -1, .. })));
     let mut lone = Lone::open(&Dir::new("sizes").0);
     assert!(matches!(
         lone.quorum.propose(&[], 0),

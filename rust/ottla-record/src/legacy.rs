@@ -282,13 +282,13 @@ impl<'a> Message<'a> {
         let frame = Frame::parse(entry).ok()?;
         let mut rest = entry.get(key_at(frame.magic)..)?;
         let mut take = || {
-            let (length, behind) = rest.split_first_chunk::<4>()?;
+            let (length, after) = rest.split_first_chunk::<4>()?;
             let Ok(length) = usize::try_from(i32::from_be_bytes(*length)) else {
-                rest = behind;
+                rest = after;
                 return Some(None);
             };
-            let (blob, behind) = behind.split_at_checked(length)?;
-            rest = behind;
+            let (blob, after) = after.split_at_checked(length)?;
+            rest = after;
             Some(Some(blob))
         };
         let (key, value) = (take()?, take()?);
@@ -365,14 +365,14 @@ fn inner_messages(expanded: &[u8]) -> Result<Vec<Message<'_>>, RecordsError> {
         let index = messages.len() as i32;
         let malformed = |what| RecordsError::Malformed { index, what };
         let size_bytes = Frame::parse(rest)?.size_bytes;
-        let (entry, behind) = rest.split_at_checked(size_bytes).ok_or(malformed("length"))?;
+        let (entry, after) = rest.split_at_checked(size_bytes).ok_or(malformed("length"))?;
         verify_crc(entry)?;
         let message = Message::parse(entry).ok_or(malformed("length"))?;
         if codec_of(message.frame.attributes)? != Codec::None {
             return Err(malformed("compressed twice"));
         }
         messages.push(message);
-        rest = behind;
+        rest = after;
     }
     Ok(messages)
 }

@@ -162,9 +162,9 @@ fn a_record_may_be_too_large_once_it_is_decompressed() {
             ..NewRecord::default()
         };
         let batch = build_batch(options, [record]).unwrap();
-        let answer = validate_produce(BytesMut::from(&batch[..]), &context);
+        let result = validate_produce(BytesMut::from(&batch[..]), &context);
         assert_eq!(
-            answer.err().map(|rejection| rejection.code),
+            result.err().map(|rejection| rejection.code),
             code,
             "{codec:?}, {value_bytes} bytes"
         );

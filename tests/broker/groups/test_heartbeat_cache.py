@@ -91,7 +91,7 @@ def test_an_identical_request_is_served_from_the_cache_and_counted(world: World)
     world.cache_response()
     assert world.has_response()
     assert world.has_response()
-    assert world.lab.plane.metrics()["answered"] == {int(ApiKey.HEARTBEAT): 2}
+    assert world.lab.plane.metrics()["responded"] == {int(ApiKey.HEARTBEAT): 2}
 
 
 def test_a_different_request_is_forwarded_and_keeps_the_cached_response(world: World) -> None:

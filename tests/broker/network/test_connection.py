@@ -23,7 +23,7 @@ class Notes(list[Any]):
     def reply(self, _session_id: int, request_id: int, response: bytes | None) -> None:
         self.append((request_id, response))
 
-    def refuse(self, _session_id: int, reason: str) -> None:
+    def reject(self, _session_id: int, reason: str) -> None:
         self.append(reason)
 
 

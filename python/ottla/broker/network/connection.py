@@ -253,7 +253,7 @@ class Connection:
         if self._may_be_node() if self.is_exempt else self.is_node(self._client_id):
             self._plane.confirm_node(self.session_id)
             return True
-        self._plane.refuse(self.session_id, "the broker is at a connection limit")
+        self._plane.reject(self.session_id, "the broker is at a connection limit")
         return False
 
     def on_request(self, request: Request) -> None:
@@ -276,7 +276,7 @@ class Connection:
             else:
                 self._send(request, response)
         except InvalidRules as error:
-            self._plane.refuse(self.session_id, str(error))
+            self._plane.reject(self.session_id, str(error))
         except Exception as error:
             self._fail(error)
 
@@ -328,7 +328,7 @@ class Connection:
         """Close the connection if authentication has timed out. Require re-authentication if the session expired."""
         if self.authenticator is not None:
             if self.authenticator.is_late:
-                self._plane.refuse(self.session_id, "it took too long to authenticate")
+                self._plane.reject(self.session_id, "it took too long to authenticate")
         elif self.expires_ms is not None and now >= self.expires_ms:
             self.authenticate_again()
 
@@ -398,7 +398,7 @@ class Connection:
 
     def _fail(self, error: Exception) -> None:
         log.error("connection_failed", peer=f"{self.peer[0]}:{self.peer[1]}", error=error)
-        self._plane.refuse(self.session_id, "internal error")
+        self._plane.reject(self.session_id, "internal error")
 
     def _send(self, request: Request, response: Response) -> None:
         if self._is_closed:
@@ -406,6 +406,6 @@ class Connection:
         if isinstance(response, FinalResponse):
             self._plane.reply(self.session_id, request[0], response.encoded)
         if isinstance(response, (CloseConnection, FinalResponse)):
-            self._plane.refuse(self.session_id, response.reason)
+            self._plane.reject(self.session_id, response.reason)
         else:
             self._plane.reply(self.session_id, request[0], response)

@@ -167,7 +167,7 @@ class Network:
                     is_exempt = len(self._listeners) > 1 and len(self._connections) > self._connections_max
                     self._connections[session_id].set_provisional(is_exempt=is_exempt)
                 if not listener.accepts(peer[0]):
-                    self._plane.refuse(session_id, "connection_creation_rate")
+                    self._plane.reject(session_id, "connection_creation_rate")
             for session_id, request in requests:
                 connection = self._connections.get(session_id)
                 if connection is not None and request[1] == QUEUE_SIZE_QUERY:

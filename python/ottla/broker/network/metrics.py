@@ -35,7 +35,7 @@ def network_families(metrics: Metrics, native: DataPlaneMetrics, *, connections:
     accepted = metrics.connections_accepted
     yield Family("ottla_connections_accepted_total", "counter", "Connections accepted.").add(accepted)
     yield Family("ottla_connections_ended_total", "counter", "Connections closed by the broker.").add(
-        native["refused_connections"]
+        native["rejected_connections"]
     )
     yield Family("ottla_failed_authentications_total", "counter", "Failed authentication attempts.").add(
         metrics.failed_authentications
@@ -74,7 +74,7 @@ def _requests(metrics: Metrics, native: DataPlaneMetrics) -> Iterator[Family]:
     for api, counters in metrics.apis.items():
         labels = {"api": api.name}
         # Responses served from a cache are counted in the lowest latency bucket.
-        responded = native["answered"].get(int(api), 0)
+        responded = native["responded"].get(int(api), 0)
         first, *others = counters.latency_counts
         counts, sum_us = [first + responded, *others], counters.latency_sum_us
         if api is ApiKey.OFFSET_COMMIT:

@@ -321,9 +321,9 @@ class Reader:
                     start, end = footer.span(number)
                     self._cache.count(BROKER, end - start)
                     if found := await in_thread(partial(content.find_time, wanted, start_offset)):
-                        self.remote.answer_time(timestamp, found)
+                        self.remote.resolve_timestamp(timestamp, found)
                         return
-        self.remote.answer_time(timestamp, None)
+        self.remote.resolve_timestamp(timestamp, None)
 
     async def _greatest_timestamp(self, manifest: Manifest) -> int:
         """Return the greatest timestamp from the log start on, or 0. The first object may have deleted records."""

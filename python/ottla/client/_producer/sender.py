@@ -443,14 +443,14 @@ class Sender:
         elif code in _LOST_STATE and batch.attempts == 1 and self._transactional_id is None:
             # The batch was rejected on its first attempt, so it was not written and can be resent under a new producer
             # id.
-            self._accumulator.reset_sequences(batch, is_refused=False)
+            self._accumulator.reset_sequences(batch, is_rejected=False)
             self.set_identity(-1, -1)
             self._retry_or_abandon(batch, KafkaError(ErrorCode.NOT_LEADER_OR_FOLLOWER, text))
         else:
             self._retry_or_abandon(batch, KafkaError(code, text))
 
     def _on_too_large(self, batch: PendingBatch, text: str) -> None:
-        self._accumulator.reset_sequences(batch, is_refused=True)
+        self._accumulator.reset_sequences(batch, is_rejected=True)
         self._in_flight.discard(batch)
         if batch.record_count > 1:
             self._accumulator.split(batch)
@@ -473,7 +473,7 @@ class Sender:
         self._abandon(batch, error)
 
     def _abandon(self, batch: PendingBatch, error: Exception) -> None:
-        if self._accumulator.reset_sequences(batch, is_refused=False) and self._transactional_id is None:
+        if self._accumulator.reset_sequences(batch, is_rejected=False) and self._transactional_id is None:
             self.set_identity(-1, -1)
         self._fail(batch, error)
 

@@ -35,7 +35,7 @@ fn a_batch_waits_for_its_linger_time() {
     let mut out = accumulator(10);
     assert!(add(&mut out, 1, 100));
     assert_eq!(out.next_ready_ms(false), Some(110));
-    assert!(!add(&mut out, 1, 101), "the sender knows already when to look");
+    assert!(!add(&mut out, 1, 101), "the sender already knows when to check");
     assert!(out.drain(109, false).is_empty());
     let batches = out.drain(110, false);
     assert_eq!(
@@ -67,7 +67,7 @@ fn a_full_batch_and_a_flush_do_not_linger() {
     assert_eq!(out.drain(0, false).len(), 1);
     assert!(
         out.drain(0, true).is_empty(),
-        "one batch of a partition is under way at a time"
+        "one batch of a partition is in flight at a time"
     );
     out.append("t", Some(1), &record(b"v"), 0, |_, _| 0).ok().unwrap();
     assert_eq!(out.drain(0, true)[0].partition, 1);

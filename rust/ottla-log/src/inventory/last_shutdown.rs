@@ -68,8 +68,8 @@ impl Inventory {
         }
         let state = &mut *lock(&self.state);
         state.is_same_boot = is_same_boot;
-        state.refused = &failed & &state.found;
-        state.suspect = state.refused.iter().map(|named| (named.clone(), false)).collect();
+        state.rejected = &failed & &state.found;
+        state.suspect = state.rejected.iter().map(|named| (named.clone(), false)).collect();
         state.foreign = &state.found & if is_ours { &foreign } else { &state.found };
         state.noted_foreign = is_ours.then_some(foreign);
         let last_shutdown = match (is_clean, is_same_boot) {
@@ -108,9 +108,9 @@ impl Inventory {
             let mut state = lock(&self.state);
             state.foreign.remove(topic_partition);
             state.suspect.remove(topic_partition);
-            let was_refused = state.refused.remove(topic_partition);
+            let was_rejected = state.rejected.remove(topic_partition);
             // Write `BOOT_ID_FILE` only after the last log has opened, because there may be thousands of logs.
-            (state.unopened.remove(topic_partition) || was_refused) && state.unopened.is_empty()
+            (state.unopened.remove(topic_partition) || was_rejected) && state.unopened.is_empty()
         };
         if is_due { self.note() } else { Ok(()) }
     }
@@ -121,7 +121,7 @@ impl Inventory {
         {
             let mut state = lock(&self.state);
             state.unopened.remove(topic_partition);
-            state.refused.insert(topic_partition.clone());
+            state.rejected.insert(topic_partition.clone());
         }
         let _ = self.note();
     }
@@ -132,7 +132,7 @@ impl Inventory {
         {
             let state = &mut *lock(&self.state);
             let failed = state.cells.iter().filter(|(_, cell)| has_failed(cell));
-            state.refused.extend(failed.map(|(named, _)| named.clone()));
+            state.rejected.extend(failed.map(|(named, _)| named.clone()));
         }
         let _ = self.note();
     }
@@ -152,7 +152,7 @@ impl Inventory {
             note.clear();
         }
         let failed = state.cells.iter().filter(|(_, cell)| cell.has_sync_failed());
-        let failed = state.refused.iter().chain(failed.map(|(named, _)| named));
+        let failed = state.rejected.iter().chain(failed.map(|(named, _)| named));
         let lines = failed.map(|named| ("", named));
         for (prefix, topic_partition) in lines.chain(state.foreign.iter().map(|named| (FOREIGN, named))) {
             let _ = write!(note, "\n{prefix}{topic_partition}");

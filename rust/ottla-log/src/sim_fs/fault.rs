@@ -34,7 +34,7 @@ pub enum Effect {
     /// The call fails with this `errno`. For a write, any prefix may have been written.
     Fails(i32),
     /// A sync fails with `EIO`, and the kernel drops the unsynced pages. The file loses data as in a power failure.
-    Forgets,
+    DropsPages,
     /// A sync reports success without syncing.
     IsLost,
     /// The call does not return until `release_stalled`.

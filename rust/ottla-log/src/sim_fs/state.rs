@@ -200,11 +200,11 @@ impl State {
         self.synced_names = names;
         let inodes: Vec<u64> = self.inodes.keys().copied().collect();
         for number in inodes {
-            self.forget_unsynced(number);
+            self.drop_unsynced(number);
         }
     }
 
-    pub fn forget_unsynced(&mut self, number: u64) {
+    pub fn drop_unsynced(&mut self, number: u64) {
         if let Some(mut inode) = self.inodes.remove(&number) {
             self.tear(&mut inode);
             self.inodes.insert(number, inode);

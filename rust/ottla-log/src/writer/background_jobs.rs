@@ -156,14 +156,14 @@ impl WriteQueue {
     /// checksum), the producer snapshot at its base offset, and the leader epoch checkpoint.
     pub(super) fn sync_indexes(&self, segment: &Segment) -> io::Result<()> {
         let dir = segment.dir();
-        let beside = [
+        let siblings = [
             OffsetEntry::SUFFIX,
             TimeEntry::SUFFIX,
             AbortedTxnRow::SUFFIX,
             "snapshot",
         ]
         .map(|suffix| segment.path(suffix));
-        for path in beside.into_iter().chain([dir.join(epoch_cache::FILE_NAME)]) {
+        for path in siblings.into_iter().chain([dir.join(epoch_cache::FILE_NAME)]) {
             match self.files.fs.open(&path, OpenMode::ReadWrite) {
                 Ok(file) => file.sync_data()?,
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}

@@ -58,7 +58,7 @@ impl Agenda {
         self.changed.insert(id);
     }
 
-    pub fn forget(&mut self, id: PartitionId) {
+    pub fn remove(&mut self, id: PartitionId) {
         self.changed.remove(&id);
         self.unticked.remove(&id);
         self.ticks.set(id, None);

@@ -156,10 +156,10 @@ impl DataPlane {
     /// Builds the response to an invalid request: the same error at the top level and for every partition.
     fn reject_fetch(&self, request: &FetchRequest<'_>, error_code: i16) -> FetchResponse {
         let (wanted, _) = self.keys(request);
-        let refuse = |(topic, wanted): (TopicKey, FetchPartition)| {
+        let reject = |(topic, wanted): (TopicKey, FetchPartition)| {
             (topic, PartitionResponse::error(wanted.partition, error_code))
         };
-        let partitions = wanted.into_iter().map(refuse).collect();
+        let partitions = wanted.into_iter().map(reject).collect();
         FetchResponse {
             partitions,
             ..FetchResponse::error(error_code, 0)
@@ -198,27 +198,31 @@ impl DataPlane {
         now: Now,
     ) {
         let files_max = self.files_max(session_id, limits);
-        let mut look = self.read_partitions(&fetch.wanted, limits, files_max, &mut HashMap::new(), now);
-        limit_lookups(&mut look.cold, files_max, slot_id);
-        let is_cold = !look.cold.is_empty();
+        let mut fetch_read = self.read_partitions(&fetch.wanted, limits, files_max, &mut HashMap::new(), now);
+        limit_lookups(&mut fetch_read.cold, files_max, slot_id);
+        let is_cold = !fetch_read.cold.is_empty();
         let has_left = self.sessions.get(&session_id).is_none_or(Session::input_ended);
-        let has_enough = look.is_urgent || look.bytes >= limits.min_bytes.max(u64::from(is_cold));
+        let has_enough = fetch_read.is_urgent || fetch_read.bytes >= limits.min_bytes.max(u64::from(is_cold));
         let waits = is_cold || (max_wait_ms > 0 && fetch.has_partitions() && !has_enough);
         if !waits || has_left {
-            let response = self.finish_fetch(fetch, look.responses, limits, now);
+            let response = self.finish_fetch(fetch, fetch_read.responses, limits, now);
             self.respond_to_fetch(session_id, slot_id, call, response, now);
             return;
         }
         let mut parked = ParkedFetch::new(call, now.now_ms + i64::from(max_wait_ms), fetch, limits);
         if is_cold {
-            parked.is_urgent = look.is_urgent;
-            let codes = look.responses.iter().map(|response| response.error_code).enumerate();
-            parked.refused = codes
+            parked.is_urgent = fetch_read.is_urgent;
+            let codes = fetch_read
+                .responses
+                .iter()
+                .map(|response| response.error_code)
+                .enumerate();
+            parked.rejected = codes
                 .filter(|(_, code)| matches!(*code, TOPIC_AUTHORIZATION_FAILED | UNKNOWN_TOPIC_ID))
                 .collect();
-            parked.begin_lookups(look.bytes, now.now_ms);
+            parked.begin_lookups(fetch_read.bytes, now.now_ms);
         }
-        self.park(session_id, slot_id, parked, &look.cold, now);
+        self.park(session_id, slot_id, parked, &fetch_read.cold, now);
     }
 
     /// Reads all partitions in order, within the limits. The first partition that has records returns at least one
@@ -233,7 +237,7 @@ impl DataPlane {
         found: &mut HashMap<usize, LookedUp>,
         now: Now,
     ) -> FetchRead {
-        let mut look = FetchRead {
+        let mut fetch_read = FetchRead {
             responses: Vec::with_capacity(wanted.len()),
             bytes: 0,
             is_urgent: false,
@@ -248,7 +252,7 @@ impl DataPlane {
                 _ => self.table.resolve(topic, partition.partition),
             };
             previous = Some((topic, partition.partition, id));
-            let min_one = look.bytes == 0;
+            let min_one = fetch_read.bytes == 0;
             let response = match id {
                 Err(code) => PartitionResponse::error(partition.partition, code),
                 Ok(id) if files_max == 0 || self.is_throttled(id, limits.replica_id, now) => {
@@ -262,7 +266,7 @@ impl DataPlane {
                     let found = found.remove(&place);
                     let read = self.read_one(id, partition, left_bytes, min_one, limits, found);
                     let (response, is_urgent) = read.unwrap_or_else(|| {
-                        look.cold.push(Cold {
+                        fetch_read.cold.push(Cold {
                             place,
                             partition_id: id,
                             bytes_max: wanted_bytes(partition).min(left_bytes),
@@ -270,19 +274,19 @@ impl DataPlane {
                         });
                         (self.read_nothing(id, partition, limits.isolation), false)
                     });
-                    look.is_urgent |= is_urgent;
+                    fetch_read.is_urgent |= is_urgent;
                     response
                 }
             };
             let bytes = response.records_bytes();
             left_bytes = left_bytes.saturating_sub(bytes);
             files_max -= usize::from(bytes > 0);
-            look.bytes += bytes as u64;
-            look.is_urgent |=
+            fetch_read.bytes += bytes as u64;
+            fetch_read.is_urgent |=
                 response.error_code != 0 || response.diverging.is_some() || response.preferred_read_replica >= 0;
-            look.responses.push(response);
+            fetch_read.responses.push(response);
         }
-        look
+        fetch_read
     }
 
     /// Reads one partition as a fetch would, without any effect.
@@ -292,8 +296,8 @@ impl DataPlane {
         limits: FetchLimits,
         now: Now,
     ) -> PartitionResponse {
-        let mut look = self.read_partitions(std::slice::from_ref(wanted), limits, 1, &mut HashMap::new(), now);
-        look.responses.remove(0)
+        let mut fetch_read = self.read_partitions(std::slice::from_ref(wanted), limits, 1, &mut HashMap::new(), now);
+        fetch_read.responses.remove(0)
     }
 
     /// Returns a partition response with the current offsets and no records.
@@ -335,7 +339,7 @@ impl DataPlane {
         };
         self.threads.expect_progress(&entry.partition);
         let is_follower = limits.replica_id >= 0;
-        let refuse = |error_code: i16| {
+        let reject = |error_code: i16| {
             let knows_leader = matches!(error_code, NOT_LEADER_OR_FOLLOWER | FENCED_LEADER_EPOCH);
             let mut response = PartitionResponse {
                 aborted: None,
@@ -352,10 +356,10 @@ impl DataPlane {
             Some((response, false))
         };
         if !limits.is_for_any_replica && !is_follower && !entry.partition.is_led_here() {
-            return refuse(NOT_LEADER_OR_FOLLOWER);
+            return reject(NOT_LEADER_OR_FOLLOWER);
         }
         if is_follower && self.broker_epochs().is_stale(limits.replica_id, limits.replica_epoch) {
-            return refuse(NOT_LEADER_OR_FOLLOWER); // Kafka: `Replica.updateFetchStateOrThrow`
+            return reject(NOT_LEADER_OR_FOLLOWER); // Kafka: `Replica.updateFetchStateOrThrow`
         }
         let nearest = limits.rack.and_then(|rack| {
             let brokers = self.replication.brokers_of(rack);
@@ -380,15 +384,15 @@ impl DataPlane {
         // Prefer the read from memory: the result of the earlier disk lookup may be stale.
         let read = in_memory.map_err(|error| error.kafka_code()).transpose();
         match read.or_else(|| found.filter(fits))? {
-            Err(code) => refuse(code),
+            Err(code) => reject(code),
             Ok(_) if is_follower && !entry.partition.is_followed_by(limits.replica_id) => {
-                refuse(NOT_LEADER_OR_FOLLOWER)
+                reject(NOT_LEADER_OR_FOLLOWER)
             }
             Ok(_) if is_follower && entry.partition.sends_to_bucket(follower_fetch(wanted, limits)) => {
-                refuse(OFFSET_MOVED_TO_TIERED_STORAGE)
+                reject(OFFSET_MOVED_TO_TIERED_STORAGE)
             }
             Ok(read) if wanted.max_bytes < 0 && wanted.fetch_offset < visible_end(&read, limits.isolation) => {
-                refuse(UNKNOWN_SERVER_ERROR)
+                reject(UNKNOWN_SERVER_ERROR)
             }
             Ok(read) => {
                 if is_follower && let Some(end) = entry.partition.diverging_if_empty(follower_fetch(wanted, limits)) {

@@ -86,7 +86,7 @@ pub struct Metrics {
     /// Traffic by topic. An entry is created with a topic's first record, and removed when the topic is deleted.
     pub topics: HashMap<Arc<str>, TopicMetrics>,
     /// Requests served from cached responses, by API key.
-    pub answered: BTreeMap<i16, u64>,
+    pub responded: BTreeMap<i16, u64>,
     /// Fetches that had to wait.
     pub fetches_parked: u64,
     /// Partitions that fetches have read, summed over all fetches. The quiet partitions of a session are not read.
@@ -96,7 +96,7 @@ pub struct Metrics {
     /// Number of times that a connection had to wait because a log directory's write buffer was full.
     pub stalls: u64,
     /// Connections that the broker closed because it rejected the client's input.
-    pub refused_connections: u64,
+    pub rejected_connections: u64,
 }
 
 fn add_counts(counts: &mut BTreeMap<i16, u64>, more: &BTreeMap<i16, u64>) {
@@ -113,12 +113,12 @@ impl Metrics {
             fetch,
             offset_commit,
             topics,
-            answered,
+            responded,
             fetches_parked,
             fetch_partition_visits,
             periodic_partition_visits,
             stalls,
-            refused_connections,
+            rejected_connections,
         } = other;
         self.produce.add(produce);
         self.fetch.add(fetch);
@@ -132,12 +132,12 @@ impl Metrics {
                 counters.replication_bytes_out += more.replication_bytes_out;
             });
         }
-        add_counts(&mut self.answered, answered);
+        add_counts(&mut self.responded, responded);
         self.fetches_parked += fetches_parked;
         self.fetch_partition_visits += fetch_partition_visits;
         self.periodic_partition_visits += periodic_partition_visits;
         self.stalls += stalls;
-        self.refused_connections += refused_connections;
+        self.rejected_connections += rejected_connections;
     }
 
     /// Updates the counters of a topic.

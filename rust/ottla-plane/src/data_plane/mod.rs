@@ -247,7 +247,7 @@ impl DataPlane {
             }
         }
         let reason = session.close_reason().map(str::to_owned);
-        self.metrics.refused_connections += u64::from(reason.is_some());
+        self.metrics.rejected_connections += u64::from(reason.is_some());
         reason
     }
 
@@ -352,7 +352,7 @@ impl DataPlane {
             match step {
                 None => break,
                 Some(Step::AwaitingPython(request)) => owed.extend(self.try_commit(session_id, request, true, now)),
-                Some(Step::Answered { api_key }) => *self.metrics.answered.entry(api_key).or_default() += 1,
+                Some(Step::Responded { api_key }) => *self.metrics.responded.entry(api_key).or_default() += 1,
                 Some(Step::Native(request)) if request.api_key == PRODUCE => self.on_produce(session_id, request, now),
                 Some(Step::Native(request)) => {
                     self.on_fetch(session_id, request, now);
@@ -405,11 +405,11 @@ impl DataPlane {
         let partition = Arc::clone(&entry.partition);
         self.partition_counts[entry.attached.log_dir] -= 1;
         partition.unsubscribe(&self.changes);
-        self.agenda.forget(id);
+        self.agenda.remove(id);
         self.activate(id, now);
         let fetchers = self.take_fetchers(id);
         self.abandon(id, now);
-        self.replication.forget(id);
+        self.replication.remove(id);
         self.table.remove(id);
         for (session_id, slot_id) in fetchers {
             self.complete_fetch(session_id, slot_id, now);

@@ -234,11 +234,11 @@ impl DataPlane {
                     Err((TOPIC_AUTHORIZATION_FAILED, None))
                 };
                 let accepted = resolved.and_then(|id| match self.topic_error(request, &key, native) {
-                    Some(refusal) => Err(refusal),
+                    Some(rejection) => Err(rejection),
                     None => Ok(id),
                 });
                 let (code, message) = match accepted {
-                    Err(refusal) => refusal,
+                    Err(rejection) => rejection,
                     Ok(partition_id) => {
                         if !is_single && let Some(index) = seen.insert(partition_id, targets.len()) {
                             ranges[index].clone_from(&wanted.records);

@@ -99,7 +99,7 @@ impl Replication {
         self.led.contains(&id)
     }
 
-    pub fn forget(&mut self, id: PartitionId) {
+    pub fn remove(&mut self, id: PartitionId) {
         self.led.remove(&id);
         self.changing.remove(&id);
     }
@@ -149,7 +149,7 @@ impl DataPlane {
         let was_leading = entry.partition.leader() == (self.options.broker_id, role.leader_epoch);
         let progress = entry.partition.lead(role, &self.replication.context, now.now_ms)?;
         if entry.partition.followers().is_empty() {
-            self.replication.forget(id);
+            self.replication.remove(id);
         } else {
             self.replication.led.insert(id);
         }
@@ -169,7 +169,7 @@ impl DataPlane {
         self.acknowledge(id, true, now);
         let Some(entry) = self.table.get(id) else { return Ok(()) };
         if entry.partition.follow(role)? {
-            self.replication.forget(id);
+            self.replication.remove(id);
             self.abandon(id, now);
             self.on_progress(id, true, now);
         }

@@ -53,20 +53,20 @@ impl ProduceRules {
     /// `InvalidConfig` if the value cannot be parsed. The controller validates ranges.
     pub fn set(&mut self, key: &str, value: &str) -> Result<bool> {
         let value = value.trim();
-        let refuse = |expected: &str| Error::InvalidConfig {
+        let reject = |expected: &str| Error::InvalidConfig {
             key: key.to_owned(),
             value: value.to_owned(),
             reason: format!("expected {expected}"),
         };
-        let number = || value.parse::<i64>().map_err(|_| refuse("a number"));
-        let level = || value.parse::<i32>().map_err(|_| refuse("a compression level"));
+        let number = || value.parse::<i64>().map_err(|_| reject("a number"));
+        let level = || value.parse::<i32>().map_err(|_| reject("a compression level"));
         match key {
             "compression.type" => {
                 self.codec = match value {
                     "producer" => None,
                     "uncompressed" => Some(Codec::None),
                     name => {
-                        Some(Codec::from_name(name).ok_or_else(|| refuse("a codec, `uncompressed` or `producer`"))?)
+                        Some(Codec::from_name(name).ok_or_else(|| reject("a codec, `uncompressed` or `producer`"))?)
                     }
                 }
             }
@@ -77,16 +77,16 @@ impl ProduceRules {
                 self.timestamp_type = match value {
                     "CreateTime" => TimestampType::CreateTime,
                     "LogAppendTime" => TimestampType::LogAppendTime,
-                    _ => return Err(refuse("`CreateTime` or `LogAppendTime`")),
+                    _ => return Err(reject("`CreateTime` or `LogAppendTime`")),
                 }
             }
             "message.timestamp.before.max.ms" => self.timestamp_before_max_ms = number()?,
             "message.timestamp.after.max.ms" => self.timestamp_after_max_ms = number()?,
             "max.message.bytes" => {
-                self.max_message_bytes = usize::try_from(number()?).map_err(|_| refuse("a number of bytes"))?;
+                self.max_message_bytes = usize::try_from(number()?).map_err(|_| reject("a number of bytes"))?;
             }
             "max.decompressed.message.bytes" => {
-                self.max_decompressed_message_bytes = value.parse().map_err(|_| refuse("a number of bytes"))?;
+                self.max_decompressed_message_bytes = value.parse().map_err(|_| reject("a number of bytes"))?;
             }
             "cleanup.policy" => self.compacted = value.split(',').any(|word| word.trim() == "compact"),
             "ottla.is.queue" => self.is_queue = value == "true",

@@ -228,7 +228,7 @@ impl DataPlane {
         }
     }
 
-    /// Asks the thread that has a fetch session for it, if that is another one. Returns whether the connection's
+    /// Requests a fetch session from its thread, if that is another one. Returns whether the connection's
     /// request must wait for the session.
     pub(super) fn request_fetch_session(&self, request: SessionRequest, by: SessionId) -> bool {
         let Some(other) = self.fetch_sessions.other_thread(request) else {

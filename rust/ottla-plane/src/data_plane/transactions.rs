@@ -147,13 +147,13 @@ impl DataPlane {
         });
     }
 
-    /// Resumes a request from `take_unverified` with the coordinator's result. `refused` lists the partitions that are
+    /// Resumes a request from `take_unverified` with the coordinator's result. `rejected` lists the partitions that are
     /// not part of the transaction. Returns `false` if the request is no longer pending.
     pub fn on_verified(
         &mut self,
         session_id: SessionId,
         request_id: u64,
-        refused: &[RejectedPartition],
+        rejected: &[RejectedPartition],
         now: Now,
     ) -> bool {
         let slot = self
@@ -179,9 +179,9 @@ impl DataPlane {
                 return true; // `append_verified` reports the missing partition
             };
             let named = &entry.topic_partition;
-            let found = refused
+            let found = rejected
                 .iter()
-                .find(|refused| *refused.topic == *named.topic && refused.partition == named.partition);
+                .find(|rejected| *rejected.topic == *named.topic && rejected.partition == named.partition);
             if let Some(found) = found {
                 let response = &mut prepared.topics[target.topic].partitions[target.partition];
                 *response = PartitionResponse::error(response.partition, found.code, found.message.clone());

@@ -132,8 +132,8 @@ impl Partition {
                 Err(error) => return Err(corrupt(error.to_string())),
             };
             batch.verify_crc().map_err(|error| corrupt(error.to_string()))?;
-            let is_behind = |last: &Incoming| batch.base_offset() > last.last_offset;
-            if batch.last_offset_delta() < 0 || !incoming.last().is_none_or(is_behind) {
+            let is_after = |last: &Incoming| batch.base_offset() > last.last_offset;
+            if batch.last_offset_delta() < 0 || !incoming.last().is_none_or(is_after) {
                 return Err(corrupt(format!("base offset {} is out of order", batch.base_offset())));
             }
             let marker = end_txn_marker(&batch);

@@ -31,8 +31,8 @@ impl Partition {
         self.check_is_leader()?;
         let log_end_offset = self.offsets().log_end_offset;
         let mut latest = LatestBatches::default();
-        let (mut next_offset, mut looked_at_bytes) = (offset, 0);
-        while latest.size_bytes < max_bytes && looked_at_bytes < SCANNED_BYTES_MAX {
+        let (mut next_offset, mut scanned_bytes) = (offset, 0);
+        while latest.size_bytes < max_bytes && scanned_bytes < SCANNED_BYTES_MAX {
             let read = match self.read(next_offset, max_bytes, Isolation::ReadUncommitted, true, -1, -1) {
                 Err(Error::NotCached { .. }) if next_offset > offset => break,
                 read => read?,
@@ -58,7 +58,7 @@ impl Partition {
             if next_offset == before {
                 break;
             }
-            looked_at_bytes += bytes.len();
+            scanned_bytes += bytes.len();
         }
         Ok(latest.into_bytes())
     }

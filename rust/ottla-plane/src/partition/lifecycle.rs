@@ -83,7 +83,7 @@ impl Partition {
         let (parts, report) = if is_new || config.remote.is_diskless {
             recovery::empty(&context)
         } else {
-            load_found(dir, &context, &io).inspect_err(|error| refuse(dir, &context, error))?
+            load_found(dir, &context, &io).inspect_err(|error| record_failed_open(dir, &context, error))?
         };
         prepare_mirror(&context, parts.latest_epoch(), topic_id)?;
         for line in report.lines() {
@@ -459,7 +459,7 @@ fn unless_empty(report: RecoveryReport) -> Option<Box<RecoveryReport>> {
 
 /// Records that a log failed to open. After a storage error, a sync may have failed, so the log is also marked to be
 /// validated at the next open.
-fn refuse(dir: &LogDir, context: &LoadContext<'_>, error: &Error) {
+fn record_failed_open(dir: &LogDir, context: &LoadContext<'_>, error: &Error) {
     if matches!(error, Error::Storage { .. }) {
         dir.inventory.set_suspect(context.topic_partition, false);
     }

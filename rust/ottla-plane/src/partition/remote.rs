@@ -66,7 +66,7 @@ pub struct RemoteStatus {
     pub is_urgent: bool,
     /// The leader serves nothing until `resume` is called.
     pub is_held: bool,
-    /// The leader has told this follower to restart at the end of the bucket's records.
+    /// The leader has instructed this follower to restart at the end of the bucket's records.
     pub must_restart: bool,
 }
 
@@ -146,7 +146,7 @@ impl State {
         };
         if offset > remote.start_offset {
             remote.start_offset = offset;
-            remote.reads.forget_times();
+            remote.reads.clear_times();
             self.log.post(Outcome::Remote);
         }
         let local_offset = remote.start_offset.min(remote.end_offset());
@@ -390,7 +390,7 @@ impl Partition {
         let state = &mut *state;
         let Some(remote) = &mut state.remote else { return };
         remote.bucket = Some(bucket);
-        remote.reads.forget_times();
+        remote.reads.clear_times();
         if state.log.config.remote.keeps_local && bucket.end_offset == 0 && state.log.next_offset == 0 {
             // After a restart, this checkpoint distinguishes an empty log from a lost one without the store.
             state.log.io.cell.set_clean_offset(0);
@@ -448,7 +448,7 @@ impl Partition {
     }
 
     /// Discards the local log, and restarts it empty at the end of the bucket's records. A leader must be held, and
-    /// gets the term for `resume`. A follower restarts only if its leader has asked for that. Blocking.
+    /// gets the term for `resume`. A follower restarts only if its leader has requested that. Blocking.
     ///
     /// # Errors
     /// `NotLeader` if the role has changed, `Storage`, `LogOffline`, `LogClosed`.
@@ -466,11 +466,11 @@ impl Partition {
         let (io, config, is_fresh) = {
             let mut state = lock(&self.state);
             self.check_online(&state)?;
-            let (is_held, is_behind) = (state.is_held(), state.log.next_offset < offset);
+            let (is_held, is_lagging) = (state.is_held(), state.log.next_offset < offset);
             let is_current = state.leader.epoch == leader_epoch;
             let is_follower = !state.leader.is_leader;
             let remote = state.remote.as_mut().ok_or_else(|| self.not_leader())?;
-            let must_restart = std::mem::take(&mut remote.must_restart) && is_follower && is_behind;
+            let must_restart = std::mem::take(&mut remote.must_restart) && is_follower && is_lagging;
             if !is_current || !(is_held || must_restart) {
                 return Err(self.not_leader());
             }
@@ -532,7 +532,7 @@ impl Partition {
         !is_backup && fetch.fetch_offset < bucket.clean_offset
     }
 
-    /// Asks the control plane to restart this follower at the end of the bucket's records. Non-blocking.
+    /// Requests that this follower be restarted at the end of the bucket's records. Non-blocking.
     pub fn request_restart_from_bucket(&self) {
         let mut state = lock(&self.state);
         if let Some(remote) = &mut state.remote {

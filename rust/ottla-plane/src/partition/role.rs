@@ -75,7 +75,7 @@ impl Partition {
         let mut state = lock(&self.state);
         self.check_role_change(&state, leader_epoch)?;
         state.followers = None;
-        state.forget_ends();
+        state.drop_ends();
         state.begin_leading(leader_epoch, true);
         state.leader.leader_id = self.dir.meta().node_id;
         state.advance_high_watermark();
@@ -104,7 +104,7 @@ impl Partition {
         }
         if role.replicas.iter().all(|node_id| *node_id == context.node_id) {
             state.followers = None;
-            state.forget_ends();
+            state.drop_ends();
         } else {
             let was_leader = state.leader.is_leader;
             let known = state.followers.take().filter(|_| was_leader);
@@ -117,7 +117,7 @@ impl Partition {
         state.leader.leader_id = context.node_id;
         state.leader.partition_epoch = role.partition_epoch;
         state.advance_high_watermark();
-        Ok(state.told())
+        Ok(state.take_progress())
     }
 
     /// Becomes a follower as assigned by the controller. From then on, only the leader's records can be appended.
@@ -277,7 +277,7 @@ impl Partition {
         let followers = state.followers.as_mut();
         let has_proposal = followers
             .is_some_and(|followers| followers.consider_joining(fetch.node_id, high_watermark, epoch_start_offset));
-        Ok((state.told(), has_proposal))
+        Ok((state.take_progress(), has_proposal))
     }
 
     /// Checks for lagging followers. Also lets the high watermark advance past followers that did not join the ISR in
@@ -296,7 +296,14 @@ impl Partition {
         let before = state.high_watermark.offset;
         state.advance_high_watermark();
         let has_moved = state.high_watermark.offset > before;
-        (if has_moved { state.told() } else { Progress::default() }, has_proposal)
+        (
+            if has_moved {
+                state.take_progress()
+            } else {
+                Progress::default()
+            },
+            has_proposal,
+        )
     }
 
     /// Returns the offset below which every replica is known to have compacted its log; -1 if unknown. Non-blocking.
@@ -371,7 +378,7 @@ impl State {
     }
 
     /// Stops tracking batch end positions, unless the high watermark waits for the bucket.
-    fn forget_ends(&mut self) {
+    fn drop_ends(&mut self) {
         if self.log.config.remote.awaits_bucket {
             self.remember_ends();
         } else if !self.is_diskless() {

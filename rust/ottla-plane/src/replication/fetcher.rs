@@ -110,7 +110,7 @@ struct Followed {
     leader_epoch: i32,
     backoff: Backoff,
     /// After the last response, the log still ended below the leader's high watermark.
-    is_behind: bool,
+    is_lagging: bool,
 }
 
 impl Followed {
@@ -192,7 +192,7 @@ impl Fetcher {
                 partition,
                 leader_epoch,
                 backoff: Backoff::default(),
-                is_behind: false,
+                is_lagging: false,
             };
             self.partitions.insert(key, followed);
         }
@@ -254,12 +254,12 @@ impl Fetcher {
         }
         match position {
             _ if followed.backoff.until_ms.is_some_and(|until_ms| until_ms > now_ms) => {}
-            _ if followed.is_behind && self.options.throttle.is_exceeded(key, now_ms) => {
+            _ if followed.is_lagging && self.options.throttle.is_exceeded(key, now_ms) => {
                 followed.backoff.until_ms = Some(now_ms + THROTTLED_MS);
             }
             Ok(Some(position)) => {
                 followed.backoff.until_ms = None;
-                if followed.is_behind {
+                if followed.is_lagging {
                     self.due.insert(key); // other partitions may use up the quota
                 }
                 return Some(followed.fetch_from(position, &self.options));
@@ -291,7 +291,7 @@ impl Fetcher {
             if wanted.is_none() || wanted.as_ref() != sent {
                 let named = partition.topic_partition();
                 return Err(format!(
-                    "the fetcher asks for {sent:?} of {named} instead of {wanted:?}"
+                    "the fetcher requests {sent:?} of {named} instead of {wanted:?}"
                 ));
             }
         }
@@ -404,23 +404,23 @@ impl Fetcher {
         };
         let mut appended: Vec<(Key, LeaderOffsets)> = Vec::new();
         let mut is_all_taken = true;
-        for answer in response.answers {
-            self.due.insert(answer.key);
+        for fetched in response.partitions {
+            self.due.insert(fetched.key);
             // Skip data that was requested in an older epoch: the partition would reject it.
-            let known = self.partitions.get_mut(&answer.key).zip(self.sent.get(&answer.key));
-            let current = known.filter(|(followed, asked)| asked.current_leader_epoch == followed.leader_epoch);
-            let Some((followed, asked)) = current else {
+            let known = self.partitions.get_mut(&fetched.key).zip(self.sent.get(&fetched.key));
+            let current = known.filter(|(followed, requested)| requested.current_leader_epoch == followed.leader_epoch);
+            let Some((followed, requested)) = current else {
                 is_all_taken = false;
                 continue;
             };
-            let taken = apply_response(followed, asked.fetch_offset, &answer, wall_ms);
-            is_all_taken &= answer.error_code != 0 || matches!(taken, Ok(Some(_)));
+            let taken = apply_response(followed, requested.fetch_offset, &fetched, wall_ms);
+            is_all_taken &= fetched.error_code != 0 || matches!(taken, Ok(Some(_)));
             match taken {
                 Ok(offsets) => {
                     followed.backoff = Backoff::default();
-                    followed.is_behind = followed.partition.offsets().log_end_offset < answer.high_watermark;
-                    self.options.throttle.record(answer.key, answer.records.len(), now_ms);
-                    appended.extend(offsets.map(|offsets| (answer.key, offsets)));
+                    followed.is_lagging = followed.partition.offsets().log_end_offset < fetched.high_watermark;
+                    self.options.throttle.record(fetched.key, fetched.records.len(), now_ms);
+                    appended.extend(offsets.map(|offsets| (fetched.key, offsets)));
                 }
                 Err(_) => followed.backoff.begin(self.options.backoff_ms, now_ms),
             }
@@ -449,8 +449,8 @@ impl Fetcher {
                 waited_for.push(dir);
             }
         }
-        let refused = partitions().filter(|(partition, offsets)| partition.follow_offsets(**offsets).is_err());
-        refused.count() == 0
+        let rejected = partitions().filter(|(partition, offsets)| partition.follow_offsets(**offsets).is_err());
+        rejected.count() == 0
     }
 }
 
@@ -473,7 +473,7 @@ fn position_of(followed: &Followed) -> Result<Option<FollowerPosition>, Error> {
 fn apply_response(
     followed: &Followed,
     fetch_offset: i64,
-    answer: &FetchedPartition,
+    fetched: &FetchedPartition,
     wall_ms: i64,
 ) -> Result<Option<LeaderOffsets>, PartitionError> {
     let Followed {
@@ -492,17 +492,17 @@ fn apply_response(
         }
         PartitionError
     };
-    match answer.error_code {
+    match fetched.error_code {
         0 => {}
-        OFFSET_OUT_OF_RANGE if answer.log_start_offset >= 0 => {
+        OFFSET_OUT_OF_RANGE if fetched.log_start_offset >= 0 => {
             let ours = partition.offsets();
-            let result = if answer.log_start_offset > ours.log_end_offset {
-                partition.truncate_fully_and_start_at(answer.log_start_offset, leader_epoch, wall_ms)
-            } else if answer.high_watermark < ours.log_end_offset {
+            let result = if fetched.log_start_offset > ours.log_end_offset {
+                partition.truncate_fully_and_start_at(fetched.log_start_offset, leader_epoch, wall_ms)
+            } else if fetched.high_watermark < ours.log_end_offset {
                 // The leader was elected without having all of this follower's records, so truncate to match it.
                 let end = EpochEndOffset {
                     leader_epoch: i32::MAX,
-                    end_offset: answer.high_watermark.max(answer.log_start_offset),
+                    end_offset: fetched.high_watermark.max(fetched.log_start_offset),
                 };
                 partition.truncate_as_follower(end, leader_epoch, wall_ms)
             } else {
@@ -516,11 +516,11 @@ fn apply_response(
         }
         _ => return Err(PartitionError),
     }
-    if let Some(diverging) = answer.diverging {
+    if let Some(diverging) = fetched.diverging {
         let result = partition.truncate_as_follower(diverging, leader_epoch, wall_ms);
         return result.map(|()| None).map_err(|error| warn(&error));
     }
-    let mut appended = partition.append_as_follower(&answer.records, fetch_offset, leader_epoch, wall_ms);
+    let mut appended = partition.append_as_follower(&fetched.records, fetch_offset, leader_epoch, wall_ms);
     if let Err(Error::OffsetOutOfRange {
         offset,
         log_start_offset,
@@ -532,13 +532,13 @@ fn apply_response(
         // The leader's log start offset is inside a batch, so restart the empty log at that batch's base offset.
         appended = partition
             .truncate_fully_and_start_at(offset, leader_epoch, wall_ms)
-            .and_then(|()| partition.append_as_follower(&answer.records, offset, leader_epoch, wall_ms));
+            .and_then(|()| partition.append_as_follower(&fetched.records, offset, leader_epoch, wall_ms));
     }
     let offsets = LeaderOffsets {
         leader_epoch,
-        high_watermark: answer.high_watermark,
-        log_start_offset: answer.log_start_offset,
-        compacted_by_all: answer.compacted_by_all,
+        high_watermark: fetched.high_watermark,
+        log_start_offset: fetched.log_start_offset,
+        compacted_by_all: fetched.compacted_by_all,
     };
     if matches!(appended, Err(Error::NoSpace { .. })) {
         // Apply the leader's log start offset even on a full disk, so that deleting records frees space here too.

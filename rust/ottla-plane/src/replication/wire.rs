@@ -106,7 +106,7 @@ pub struct Response {
     pub correlation_id: i32,
     pub error_code: i16,
     pub session_id: i32,
-    pub answers: Vec<FetchedPartition>,
+    pub partitions: Vec<FetchedPartition>,
 }
 
 /// Decodes a response frame without its size prefix. The records share the frame's memory.
@@ -118,11 +118,11 @@ pub fn read_response(frame: BytesMut) -> Result<Response, WireError> {
     reader.i32()?; // throttle time
     let error_code = reader.i16()?;
     let session_id = reader.i32()?;
-    let mut answers = Vec::new();
+    let mut partitions = Vec::new();
     for _ in 0..reader.array_len(true, 18, "topics")? {
         let topic_id = reader.uuid()?;
         for _ in 0..reader.array_len(true, PARTITION_BYTES_MIN, "partitions")? {
-            answers.push(read_partition(&frame, reader, topic_id)?);
+            partitions.push(read_partition(&frame, reader, topic_id)?);
         }
         reader.skip_tagged_fields(true)?;
     }
@@ -131,7 +131,7 @@ pub fn read_response(frame: BytesMut) -> Result<Response, WireError> {
         correlation_id,
         error_code,
         session_id,
-        answers,
+        partitions,
     })
 }
 

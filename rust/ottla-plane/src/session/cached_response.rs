@@ -66,7 +66,7 @@ pub struct CachedResponse {
 
 impl CachedResponse {
     /// Returns the response frame with its size prefix, or `None` if the request differs or the cache was invalidated.
-    pub fn answer(&self, header: &RequestHeader<'_>, body: &[u8], now_ms: i64) -> Option<Vec<u8>> {
+    pub fn response_for(&self, header: &RequestHeader<'_>, body: &[u8], now_ms: i64) -> Option<Vec<u8>> {
         let is_for = self.api_key == header.api_key
             && self.api_version == header.api_version
             && self.body == body

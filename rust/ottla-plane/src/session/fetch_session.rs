@@ -158,14 +158,14 @@ impl FetchSession {
         let Some(cached) = self.partitions.get_mut(&position) else {
             return false;
         };
-        let told = cached.must_respond(response);
+        let must_respond = cached.must_respond(response);
         if response.records_bytes() > 0
             && let Some(cached) = self.partitions.remove(&position)
         {
             self.active.remove(&position);
             self.put(cached);
         }
-        told
+        must_respond
     }
 }
 

@@ -68,8 +68,8 @@ impl FrameReader {
     /// partial frame. If so, receiving into it and calling `push` needs no copy.
     pub fn continues_in(&self, buffer: &BytesMut) -> bool {
         let missing = self.missing_bytes();
-        let is_behind = std::ptr::eq(self.buffered.as_ptr_range().end, buffer.as_ptr());
-        is_behind && missing > 0 && missing <= buffer.capacity()
+        let is_adjacent = std::ptr::eq(self.buffered.as_ptr_range().end, buffer.as_ptr());
+        is_adjacent && missing > 0 && missing <= buffer.capacity()
     }
 
     /// Returns the buffer to receive the rest of a large partial frame into, grown by up to `bytes_max` bytes. On
@@ -104,7 +104,7 @@ impl FrameReader {
     }
 
     /// Returns whether `next_frame` would reject the size of the next frame.
-    pub fn is_refused(&self) -> bool {
+    pub fn is_rejected(&self) -> bool {
         self.announced()
             .is_some_and(|size| usize::try_from(size).map_or(true, |size| size > self.frame_max_bytes))
     }
@@ -214,7 +214,7 @@ mod tests {
         announced[..4].copy_from_slice(&(100_u32 << 20).to_be_bytes());
         reader.push(BytesMut::from(&announced[..]));
         assert_eq!(reader.next_frame(), Ok(None));
-        let spare = reader.spare(1 << 20).expect("a large frame is under way");
+        let spare = reader.spare(1 << 20).expect("a large frame is in flight");
         assert!(
             spare.capacity() <= 20_000 + GROWTH_BYTES_MIN + 1,
             "{}",
@@ -240,16 +240,16 @@ mod tests {
 
     #[test]
     fn sizes_out_of_range_are_rejected() {
-        let refused = |size: i32| feed(&mut FrameReader::new(1000), &size.to_be_bytes(), &[4]);
-        assert_eq!(refused(-1), Err(FrameError::Negative { size: -1 }));
+        let rejected = |size: i32| feed(&mut FrameReader::new(1000), &size.to_be_bytes(), &[4]);
+        assert_eq!(rejected(-1), Err(FrameError::Negative { size: -1 }));
         assert_eq!(
-            refused(1001),
+            rejected(1001),
             Err(FrameError::TooLarge {
                 size: 1001,
                 max_bytes: 1000
             })
         );
-        assert_eq!(refused(1000), Ok(Vec::new()));
+        assert_eq!(rejected(1000), Ok(Vec::new()));
     }
 
     /// A repeated random pattern of prime length. Generating each byte randomly would dominate the test's run time.

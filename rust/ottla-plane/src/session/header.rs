@@ -21,7 +21,7 @@ const NEVER: i16 = i16::MAX;
 
 const API_VERSIONS: i16 = 18;
 
-/// `OTTLA_APIS` in `_protocol/versions.py`, with room for more. All their versions are flexible.
+/// `OTTLA_APIS` in `_protocol/versions.py`, with spare keys. All their versions are flexible.
 const OTTLA_APIS: std::ops::Range<i16> = 18_000..18_100;
 
 /// The first flexible version of each Apache Kafka 4.4 API, by key; `None` for unknown and removed APIs.

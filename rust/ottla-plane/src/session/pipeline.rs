@@ -75,7 +75,7 @@ pub enum Step {
     /// Serve this request in the data plane.
     Native(NativeRequest),
     /// The request was served from the connection's cached response.
-    Answered {
+    Responded {
         /// The API key.
         api_key: i16,
     },
@@ -219,7 +219,7 @@ impl Session {
     }
 
     /// Rejects the request pending in Python. The connection closes after the earlier responses are sent.
-    pub fn refuse(&mut self, reason: String) {
+    pub fn reject(&mut self, reason: String) {
         self.close(reason);
         let owed = self
             .slots()
@@ -305,7 +305,7 @@ impl Session {
     /// Returns the next request if it is complete and may start. For a request that Python handles, this call also
     /// reserves the slot in the response queue.
     pub fn next_step(&mut self, now_ms: i64) -> Option<Step> {
-        if self.close_reason.is_some() || !(self.may_start() || self.frames.is_refused()) {
+        if self.close_reason.is_some() || !(self.may_start() || self.frames.is_rejected()) {
             return None;
         }
         match self.read_frame(now_ms) {
@@ -360,10 +360,10 @@ impl Session {
             })));
         }
         let cached_response = self.cached_response.as_ref();
-        if let Some(answer) = cached_response.and_then(|it| it.answer(&header, &frame[body_position..], now_ms)) {
+        if let Some(bytes) = cached_response.and_then(|it| it.response_for(&header, &frame[body_position..], now_ms)) {
             let slot_id = self.place(Slot::AwaitingPython, frame.len());
-            self.complete(slot_id, vec![Chunk::Bytes(answer)]);
-            return Ok(Some(Step::Answered { api_key }));
+            self.complete(slot_id, vec![Chunk::Bytes(bytes)]);
+            return Ok(Some(Step::Responded { api_key }));
         }
         let client_id = header.client_id.map(Cow::into_owned);
         self.waits_for_others = WAITING_FOR_OTHERS.contains(&api_key);

@@ -205,7 +205,7 @@ pub struct ParkedFetch {
     pub found: HashMap<usize, LookedUp>,
     /// Indexes and error codes of the partitions whose topic was unauthorized or unknown when the request arrived. The
     /// response reports these errors even if they no longer apply.
-    pub refused: Vec<(usize, i16)>,
+    pub rejected: Vec<(usize, i16)>,
     /// The response must not wait: there is an error, a diverging epoch, or records from an older segment.
     pub is_urgent: bool,
 }
@@ -223,7 +223,7 @@ impl ParkedFetch {
             cold_count: 0,
             available_bytes: 0,
             found: HashMap::new(),
-            refused: Vec::new(),
+            rejected: Vec::new(),
             is_urgent: false,
         }
     }
@@ -275,7 +275,7 @@ impl ParkedFetch {
         wanted.sort_unstable_by_key(|(position, _)| **position);
         self.fetch.wanted.extend(wanted.into_iter().map(|(_, wanted)| wanted));
         self.found = self.found.drain().map(|(place, found)| (moved(place), found)).collect();
-        for (place, _) in &mut self.refused {
+        for (place, _) in &mut self.rejected {
             *place = moved(*place);
         }
     }

@@ -63,7 +63,7 @@ fn an_abandoned_round_leaves_no_files() {
 
 #[test]
 fn a_corrupt_log_is_left_alone() {
-    let mut bench = Bench::new("damaged", compacted());
+    let mut bench = Bench::new("corrupted", compacted());
     bench.put(&[("a", Some("1")), ("a", Some("2"))]);
     bench.fill();
     bench.fill();
@@ -159,7 +159,7 @@ fn a_compacted_directory_of_another_broker_keeps_its_segments() {
 
 #[test]
 fn a_recreated_topic_is_entirely_dirty_after_a_restart() {
-    let scratch = Scratch::new("anew");
+    let scratch = Scratch::new("recreated");
     let config = || LogConfig {
         delete_retention_ms: 0,
         ..compacted()

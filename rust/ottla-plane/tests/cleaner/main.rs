@@ -2,7 +2,7 @@
 #![allow(
     clippy::disallowed_methods,
     missing_docs,
-    reason = "tests prepare and damage directories behind storage's back"
+    reason = "tests prepare and corrupt directories directly"
 )]
 
 mod bench;

@@ -306,8 +306,8 @@ impl Machine {
                 )
                 .unwrap();
                 let batch = super::support::validated(&bytes, ottla_record::validate::Origin::Client);
-                let refused = self.partition.append_as_leader(batch, None, self.wall_ms);
-                assert!(refused.is_err(), "the sequence of producer {producer} is forgotten");
+                let rejected = self.partition.append_as_leader(batch, None, self.wall_ms);
+                assert!(rejected.is_err(), "the sequence of producer {producer} has expired");
                 assert_eq!(self.partition.offsets().log_end_offset, before);
             }
         }

@@ -70,7 +70,7 @@ fn open_without_a_name(scratch: &Scratch) -> Vec<String> {
 
 #[test]
 fn removed_segments_free_their_disk_space() {
-    let scratch = Scratch::new("retention-room");
+    let scratch = Scratch::new("retention-space");
     let dir = LogDir::open(&dir_options(Arc::new(RealFs), &scratch.0)).unwrap();
     let partition = open(&dir, "t", config());
     for number in 0..6 {

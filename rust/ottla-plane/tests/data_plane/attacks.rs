@@ -42,7 +42,7 @@ fn a_highly_compressed_payload_is_checked_by_a_worker() {
     assert_eq!(
         world.partition(id).offsets().log_end_offset,
         1,
-        "neither the bomb nor what is behind it"
+        "neither the bomb nor what follows it"
     );
     world.settle();
     assert_eq!(world.responses(client).len(), 3);
@@ -92,8 +92,8 @@ fn workers_serve_requests_round_robin() {
     );
     assert_eq!(world.produced(attacker), None);
     world.settle();
-    let answers = world.responses(attacker);
-    let results = produce_results(8, &answers[0].1);
+    let responses = world.responses(attacker);
+    let results = produce_results(8, &responses[0].1);
     assert_eq!(results.len(), 20);
     assert!(results.iter().all(|(code, _)| *code == 0), "{results:?}");
 }
@@ -179,17 +179,14 @@ fn a_long_topic_name_with_many_partitions_closes_the_connection() {
     let mut world = World::new();
     let (name, count) = ("x".repeat(30_000), 1200);
     let partitions: Vec<(i32, &[u8])> = (0..count).map(|partition| (partition, &[][..])).collect();
-    let mut forgetting = Writer::default();
-    forgetting.raw(&[0; 25]); // the fields before the topics
-    forgetting.array_len(false, 0);
-    forgetting.array_len(false, 1);
-    forgetting.string(false, &name);
-    forgetting.array_len(false, count as usize);
-    (0..count).for_each(|partition| forgetting.i32(partition));
-    for request in [
-        produce_to(1, 1, 0, &[(&name, &partitions)]),
-        framed(1, 7, 1, forgetting),
-    ] {
+    let mut forgotten = Writer::default();
+    forgotten.raw(&[0; 25]); // the fields before the topics
+    forgotten.array_len(false, 0);
+    forgotten.array_len(false, 1);
+    forgotten.string(false, &name);
+    forgotten.array_len(false, count as usize);
+    (0..count).for_each(|partition| forgotten.i32(partition));
+    for request in [produce_to(1, 1, 0, &[(&name, &partitions)]), framed(1, 7, 1, forgotten)] {
         let client = world.connect();
         world.send(client, &request);
         assert!(world.close_reason(client).contains("36000000 bytes"));

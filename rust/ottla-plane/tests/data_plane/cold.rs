@@ -165,7 +165,7 @@ fn a_lookup_that_fails_is_an_error_and_the_next_fetch_tries_again() {
     world.inject(".log", Operation::Read, Effect::Fails(5), 1);
     world.send(client, &fetch(&[("a", 0)]));
     world.settle();
-    assert_eq!(world.fetched(client).expect("an answer").error(), 56);
+    assert_eq!(world.fetched(client).expect("a response").error(), 56);
     world.send(client, &fetch(&[("a", 0)]));
     world.settle();
     assert_eq!(fetched(&mut world, client), Some(of(&[("a", &[0, 1])])));
@@ -258,7 +258,7 @@ fn a_transaction_index_on_disk_does_not_starve_a_partition() {
     for n in 0..3 {
         world.send(client, &request.request(n));
         world.settle();
-        let fetched = world.fetched(client).expect("an answer");
+        let fetched = world.fetched(client).expect("a response");
         let rows = |index: usize| fetched.partitions[index].aborted.as_ref().map(Vec::len);
         assert_eq!((rows(0), rows(1)), (Some(1), Some(0)), "of what was read");
         assert!(fetched.partitions.iter().all(|partition| !partition.batches.is_empty()));

@@ -38,12 +38,12 @@ fn a_full_disk_rejects_pending_appends_and_recovers_automatically() {
         .concat(),
     );
     world.settle();
-    let refused: Vec<_> = world
+    let rejected: Vec<_> = world
         .responses(client)
         .iter()
         .map(|(id, body)| (*id, produce_result(body).0))
         .collect();
-    assert_eq!(refused, [(2, KAFKA_STORAGE_ERROR), (3, KAFKA_STORAGE_ERROR)]);
+    assert_eq!(rejected, [(2, KAFKA_STORAGE_ERROR), (3, KAFKA_STORAGE_ERROR)]);
     world.send(
         client,
         &Fetch {
@@ -59,7 +59,7 @@ fn a_full_disk_rejects_pending_appends_and_recovers_automatically() {
         if error_code == KAFKA_STORAGE_ERROR {
             world.send(client, &produce(attempt, "t", &one_record(b"again")));
             world.settle();
-            error_code = world.produced(client).expect("answered").1;
+            error_code = world.produced(client).expect("a response").1;
         }
     }
     assert_eq!(error_code, 0);
@@ -101,12 +101,12 @@ fn an_io_error_fails_only_the_pending_requests_of_its_partition() {
         .concat(),
     );
     world.settle();
-    let refused: Vec<_> = world
+    let rejected: Vec<_> = world
         .responses(client)
         .iter()
         .map(|(id, body)| (*id, produce_result(body).0))
         .collect();
-    assert_eq!(refused, [(1, KAFKA_STORAGE_ERROR), (2, KAFKA_STORAGE_ERROR)]);
+    assert_eq!(rejected, [(1, KAFKA_STORAGE_ERROR), (2, KAFKA_STORAGE_ERROR)]);
     assert_eq!(world.fetched(consumer).expect("at once").error(), KAFKA_STORAGE_ERROR);
     assert_eq!(world.plane.take_offline(), [id]);
     world.send(other, &produce(1, "good", &one_record(b"a")));
@@ -161,7 +161,11 @@ fn removing_a_partition_fails_its_pending_appends() {
     let now = world.now();
     world.plane.stop_serving(id, now);
     world.poll();
-    assert_eq!(world.produced(client).expect("answered").1, 6, "NOT_LEADER_OR_FOLLOWER");
+    assert_eq!(
+        world.produced(client).expect("a response").1,
+        6,
+        "NOT_LEADER_OR_FOLLOWER"
+    );
     world.settle();
 }
 
@@ -184,8 +188,8 @@ fn records_written_before_the_disk_was_full_are_synced_and_acknowledged() {
     world.send(client, &produce(3, "t", &one_record(&[0; 200])));
     world.settle();
     let responses = world.responses(client);
-    let answers: Vec<_> = responses.iter().map(|(id, body)| (*id, produce_result(body))).collect();
-    assert_eq!(answers, [(2, (0, 1)), (3, (KAFKA_STORAGE_ERROR, -1))]);
+    let results: Vec<_> = responses.iter().map(|(id, body)| (*id, produce_result(body))).collect();
+    assert_eq!(results, [(2, (0, 1)), (3, (KAFKA_STORAGE_ERROR, -1))]);
 }
 
 #[test]

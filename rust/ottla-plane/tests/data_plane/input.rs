@@ -8,7 +8,7 @@ use super::support::{Fetch, World, control_request_frame, one_record, produce, p
 
 /// A client request, valid or not.
 #[derive(Clone, Debug)]
-enum Asked {
+enum Requested {
     Produce {
         topic: usize,
         acks: i16,
@@ -24,7 +24,7 @@ enum Asked {
 
 const TOPICS: [&str; 3] = ["a", "b", "absent"];
 
-impl Asked {
+impl Requested {
     fn request(&self, correlation_id: i32) -> Vec<u8> {
         match self {
             Self::Produce {
@@ -52,26 +52,26 @@ impl Asked {
     }
 }
 
-fn asked() -> impl Strategy<Value = Asked> {
+fn requested() -> impl Strategy<Value = Requested> {
     prop_oneof![
         (
             0..3_usize,
             prop_oneof![Just(1), Just(-1), Just(3)],
             prop_oneof![0..100_usize, Just(40_000)]
         )
-            .prop_map(|(topic, acks, size_bytes)| Asked::Produce {
+            .prop_map(|(topic, acks, size_bytes)| Requested::Produce {
                 topic,
                 acks,
                 size_bytes
             }),
         (0..3_usize, -1..4_i64, prop_oneof![Just(0), Just(300)]).prop_map(|(topic, offset, max_wait_ms)| {
-            Asked::Fetch {
+            Requested::Fetch {
                 topic,
                 offset,
                 max_wait_ms,
             }
         }),
-        Just(Asked::AwaitingPython),
+        Just(Requested::AwaitingPython),
     ]
 }
 
@@ -126,10 +126,10 @@ proptest! {
 
     #[test]
     fn any_split_of_the_input_gives_the_same_output(
-        script in vec(asked(), 1..12),
+        script in vec(requested(), 1..12),
         cuts in vec(prop_oneof![1..40_usize, 1000..60_000_usize], 1..6),
     ) {
-        let bytes: Vec<u8> = (0..).zip(&script).flat_map(|(id, asked)| asked.request(id)).collect();
+        let bytes: Vec<u8> = (0..).zip(&script).flat_map(|(id, requested)| requested.request(id)).collect();
         let whole = conversation(&bytes, &[bytes.len()]);
         prop_assert_eq!(&conversation(&bytes, &cuts), &whole);
         let mut ids = Vec::new();
@@ -139,17 +139,17 @@ proptest! {
             ids.push(i32::from_be_bytes(frame[..4].try_into().expect("four bytes")));
             rest = tail;
         }
-        prop_assert_eq!(ids, (0..script.len() as i32).collect::<Vec<_>>(), "one answer each, in order");
+        prop_assert_eq!(ids, (0..script.len() as i32).collect::<Vec<_>>(), "one response each, in order");
     }
 
     #[test]
     fn arbitrary_bytes_never_panic_and_use_no_more_memory_than_their_size(
-        start in vec(asked(), 0..3),
+        start in vec(requested(), 0..3),
         noise in vec((any::<prop::sample::Index>(), any::<u8>()), 0..8),
         tail in vec(any::<u8>(), 0..64),
         cuts in vec(1..5000_usize, 1..4),
     ) {
-        let mut bytes: Vec<u8> = (0..).zip(&start).flat_map(|(id, asked)| asked.request(id)).collect();
+        let mut bytes: Vec<u8> = (0..).zip(&start).flat_map(|(id, requested)| requested.request(id)).collect();
         for (index, byte) in noise {
             if !bytes.is_empty() {
                 let at = index.index(bytes.len());
@@ -189,12 +189,12 @@ fn an_incomplete_frame_uses_memory_only_for_its_received_bytes() {
     world.send(client, &(100_u32 << 20).to_be_bytes());
     world.send(client, &vec![0; 50_000]);
     let session = world.plane.session(client).expect("open");
-    let room = session
+    let capacity = session
         .frames()
         .spare(1 << 20)
-        .expect("a large frame is under way")
+        .expect("a large frame is in flight")
         .capacity();
-    assert!(room < 200_000, "{room}");
+    assert!(capacity < 200_000, "{capacity}");
 }
 
 #[test]

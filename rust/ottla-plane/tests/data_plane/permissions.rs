@@ -31,9 +31,9 @@ fn an_unauthorized_topic_stays_rejected_while_the_fetch_waits_for_a_disk() {
     let client = waiting(&mut world, &[("a", 0), ("b", 3)]);
     world.plane.clear_permissions();
     world.settle();
-    let refused = &world.fetched(client).expect("answered").partitions[1];
+    let rejected = &world.fetched(client).expect("a response").partitions[1];
     assert_eq!(
-        (refused.error_code, refused.batches.len()),
+        (rejected.error_code, rejected.batches.len()),
         (TOPIC_AUTHORIZATION_FAILED, 0)
     );
 }
@@ -48,7 +48,7 @@ fn a_parked_fetch_gets_no_records_after_its_permission_is_cleared() {
         }
         world.send(producer, &produce(1, "a", &one_record(b"later")));
         world.settle();
-        let partition = &world.fetched(client).expect("answered").partitions[0];
+        let partition = &world.fetched(client).expect("a response").partitions[0];
         assert_eq!((partition.error_code, partition.batches.is_empty()), (0, is_cleared));
     }
 }
@@ -63,7 +63,10 @@ fn a_request_that_waits_for_permission_keeps_its_principal_when_the_session_expi
     let decided = vec![(Action::Write, "a".into(), false)];
     world.plane.permit(client, decided, world.now());
     world.settle();
-    assert_eq!(world.produced(client).expect("answered").1, TOPIC_AUTHORIZATION_FAILED);
+    assert_eq!(
+        world.produced(client).expect("a response").1,
+        TOPIC_AUTHORIZATION_FAILED
+    );
 }
 
 #[test]
@@ -77,10 +80,10 @@ fn the_decisions_of_a_principal_take_bounded_memory() {
     decided.extend((0..1100).map(|number| (Action::WriteTransactions, format!("{number:32000}"), false)));
     world.plane.permit(client, decided, world.now());
     world.settle();
-    assert_eq!(world.produced(client).expect("answered").1, 0);
+    assert_eq!(world.produced(client).expect("a response").1, 0);
     world.send(client, &request);
     world.settle();
-    assert!(world.produced(client).is_none(), "it is asked anew");
+    assert!(world.produced(client).is_none(), "it is authorized again");
 }
 
 #[test]

@@ -135,12 +135,12 @@ fn pipelined_requests_keep_their_order_and_do_not_wait_for_one_another() {
     world.send(client, &requests);
     assert_eq!(world.partition(id).offsets().log_end_offset, 5, "all are in the tail");
     world.settle();
-    let answers = world
+    let responses = world
         .responses(client)
         .into_iter()
         .map(|(id, body)| (id, produce_result(&body)));
     assert_eq!(
-        answers.collect::<Vec<_>>(),
+        responses.collect::<Vec<_>>(),
         (0..5).map(|n| (n, (0, i64::from(n)))).collect::<Vec<_>>()
     );
 }
@@ -299,12 +299,12 @@ fn large_compressed_batches_are_checked_by_a_worker_in_the_order_of_the_connecti
         "other connections go on"
     );
     world.settle();
-    let answers: Vec<_> = world
+    let responses: Vec<_> = world
         .responses(client)
         .iter()
         .map(|(_, body)| produce_result(body))
         .collect();
-    assert_eq!(answers, [(0, 1), (0, 2)]);
+    assert_eq!(responses, [(0, 1), (0, 2)]);
 }
 
 #[test]
@@ -333,8 +333,8 @@ fn a_half_closed_client_still_gets_its_responses() {
     world.plane.on_end_of_input(client);
     assert!(!world.plane.session(client).expect("open").is_finished());
     world.settle();
-    let answers: Vec<_> = world.responses(client).iter().map(|(id, _)| *id).collect();
-    assert_eq!(answers, [1, 2, 3]);
+    let responses: Vec<_> = world.responses(client).iter().map(|(id, _)| *id).collect();
+    assert_eq!(responses, [1, 2, 3]);
     assert!(world.plane.session(client).expect("open").is_finished());
 }
 

@@ -61,7 +61,7 @@ enum Op {
         client: usize,
     },
     Fill {
-        room_bytes: u64,
+        free_bytes: u64,
     },
     Fail {
         operation: Operation,
@@ -82,7 +82,7 @@ fn op() -> impl Strategy<Value = Op> {
         6 => client.clone().prop_map(|client| Op::Receive { client }),
         1 => client.clone().prop_map(|client| Op::EndInput { client }),
         1 => client.prop_map(|client| Op::Leave { client }),
-        1 => (0..800_u64).prop_map(|room_bytes| Op::Fill { room_bytes }),
+        1 => (0..800_u64).prop_map(|free_bytes| Op::Fill { free_bytes }),
         1 => (proptest::sample::select(OPERATIONS), proptest::sample::select(PATH_SUFFIXES))
             .prop_map(|(operation, path_suffix)| Op::Fail { operation, path_suffix }),
         2 => Just(Op::Heal),
@@ -90,7 +90,7 @@ fn op() -> impl Strategy<Value = Op> {
 }
 
 #[derive(Debug, PartialEq, Eq)]
-enum Asked {
+enum Requested {
     Produce(i32),
     Fetch,
 }
@@ -100,7 +100,7 @@ struct Client {
     session_id: SessionId,
     topic: usize,
     /// Requests that have no response yet.
-    in_flight: VecDeque<(i32, Asked)>,
+    in_flight: VecDeque<(i32, Requested)>,
     /// The number of the next record, which is also an idempotent producer's next sequence.
     next_number: i32,
     /// Records of an idempotent producer that are not acknowledged.
@@ -191,18 +191,20 @@ impl Storm {
             Op::Receive { client } => self.receive(client),
             Op::EndInput { client } => self.end_input(client),
             Op::Leave { client } => self.reconnect(client),
-            Op::Fill { room_bytes } => {
+            Op::Fill { free_bytes } => {
                 let used_bytes = self.world.fs.used_bytes();
-                self.world.fs.set_capacity(Some(used_bytes + room_bytes));
+                self.world.fs.set_capacity(Some(used_bytes + free_bytes));
             }
             Op::Fail { operation, path_suffix } => self.world.inject(path_suffix, operation, Effect::Fails(EIO), 1),
             Op::Heal => self.heal(),
         }
     }
 
-    fn ask(&mut self, client: usize, asked: Option<Asked>, request: &[u8]) {
+    fn send(&mut self, client: usize, requested: Option<Requested>, request: &[u8]) {
         let client = &mut self.clients[client];
-        client.in_flight.extend(asked.map(|asked| (self.correlation_id, asked)));
+        client
+            .in_flight
+            .extend(requested.map(|requested| (self.correlation_id, requested)));
         // A closing connection receives no more input.
         if self.world.plane.close_reason(client.session_id).is_none() {
             self.world.send(client.session_id, request);
@@ -254,12 +256,17 @@ impl Storm {
         let records = build_batch(options, [record]).expect("small");
         let topic = TOPICS[self.clients[client].topic];
         let request = produce_to(self.correlation_id, acks, TIMEOUT_MS, &[(topic, &[(0, &records)])]);
-        self.ask(client, (acks != 0).then_some(Asked::Produce(number)), &request);
+        self.send(client, (acks != 0).then_some(Requested::Produce(number)), &request);
     }
 
     fn fetch(&mut self, client: usize, min_bytes: i32) {
         let consumer = &self.clients[client];
-        if consumer.has_ended || consumer.in_flight.iter().any(|(_, asked)| *asked == Asked::Fetch) {
+        if consumer.has_ended
+            || consumer
+                .in_flight
+                .iter()
+                .any(|(_, requested)| *requested == Requested::Fetch)
+        {
             return;
         }
         let fetch = Fetch {
@@ -268,7 +275,7 @@ impl Storm {
             ..Fetch::default()
         };
         let request = fetch.request(self.correlation_id);
-        self.ask(client, Some(Asked::Fetch), &request);
+        self.send(client, Some(Requested::Fetch), &request);
     }
 
     /// Processes completions as the writer thread does.
@@ -294,31 +301,34 @@ impl Storm {
     }
 
     fn receive(&mut self, client: usize) {
-        let asking = &mut self.clients[client];
-        for (correlation_id, body) in self.world.responses(asking.session_id) {
-            let (expected_id, asked) = asking.in_flight.pop_front().expect("something was asked");
+        let requester = &mut self.clients[client];
+        for (correlation_id, body) in self.world.responses(requester.session_id) {
+            let (expected_id, requested) = requester.in_flight.pop_front().expect("a request is in flight");
             assert_eq!(correlation_id, expected_id);
-            match asked {
-                Asked::Produce(number) => match produce_result(&body) {
+            match requested {
+                Requested::Produce(number) => match produce_result(&body) {
                     (0, offset) => {
-                        self.acknowledged.push((asking.topic, offset, value(client, number)));
-                        asking.unacknowledged.retain(|other| *other != number);
+                        self.acknowledged.push((requester.topic, offset, value(client, number)));
+                        requester.unacknowledged.retain(|other| *other != number);
                     }
-                    _ => asking.repeats = is_idempotent(client),
+                    _ => requester.repeats = is_idempotent(client),
                 },
-                Asked::Fetch => {
+                Requested::Fetch => {
                     let fetched = fetch_result(&body);
                     for batch in &fetched.partitions[0].batches {
-                        assert_eq!(*batch, asking.position);
-                        asking.position += 1;
+                        assert_eq!(*batch, requester.position);
+                        requester.position += 1;
                     }
                 }
             }
         }
-        let session = self.world.plane.session(asking.session_id).expect("open");
+        let session = self.world.plane.session(requester.session_id).expect("open");
         if session.is_finished() {
-            let is_answered = asking.in_flight.iter().all(|(_, asked)| *asked == Asked::Fetch);
-            assert!(is_answered || session.close_reason().is_some(), "{asking:?}");
+            let has_response = requester
+                .in_flight
+                .iter()
+                .all(|(_, requested)| *requested == Requested::Fetch);
+            assert!(has_response || session.close_reason().is_some(), "{requester:?}");
             self.reconnect(client);
         }
         self.repeat(client);
@@ -336,7 +346,10 @@ impl Storm {
     /// Resends an idempotent producer's unacknowledged records once no Produce request is in flight.
     fn repeat(&mut self, client: usize) {
         let producer = &mut self.clients[client];
-        let is_waiting = producer.in_flight.iter().any(|(_, asked)| *asked != Asked::Fetch);
+        let is_waiting = producer
+            .in_flight
+            .iter()
+            .any(|(_, requested)| *requested != Requested::Fetch);
         if producer.repeats && !is_waiting && !producer.has_ended {
             producer.repeats = false;
             for number in producer.unacknowledged.clone() {

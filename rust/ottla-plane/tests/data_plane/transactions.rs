@@ -60,14 +60,14 @@ impl Bench {
         self.world.send(self.client, &request);
     }
 
-    fn asked(&mut self) -> Option<Unverified> {
-        let mut asked = self.world.plane.take_unverified();
-        assert!(asked.len() <= 1, "{asked:?}");
-        asked.pop()
+    fn unverified(&mut self) -> Option<Unverified> {
+        let mut unverified = self.world.plane.take_unverified();
+        assert!(unverified.len() <= 1, "{unverified:?}");
+        unverified.pop()
     }
 
-    fn answer(&mut self, asked: &Unverified, refused: &[(&str, i16)]) -> bool {
-        let refused: Vec<_> = refused
+    fn respond(&mut self, unverified: &Unverified, rejected: &[(&str, i16)]) -> bool {
+        let rejected: Vec<_> = rejected
             .iter()
             .map(|(topic, code)| RejectedPartition {
                 topic: (*topic).to_owned(),
@@ -80,7 +80,7 @@ impl Bench {
         let found = self
             .world
             .plane
-            .on_verified(asked.session_id, asked.request_id, &refused, now);
+            .on_verified(unverified.session_id, unverified.request_id, &rejected, now);
         self.world.settle();
         found
     }
@@ -98,8 +98,8 @@ impl Bench {
     /// Produces records and approves their verification if one is requested.
     fn produced(&mut self, version: i16, records: &[u8]) -> (i16, i64) {
         self.send(version, &[("t", records)]);
-        if let Some(asked) = self.asked() {
-            assert!(self.answer(&asked, &[]));
+        if let Some(unverified) = self.unverified() {
+            assert!(self.respond(&unverified, &[]));
         }
         let results = self.results(version);
         assert_eq!(results.len(), 1, "{results:?}");
@@ -129,51 +129,51 @@ impl Bench {
 fn verification_runs_once_per_transaction_and_partition() {
     let mut bench = Bench::new();
     bench.send(OLD, &[("t", &batch(0, 0)), ("u", &batch(0, 0))]);
-    let asked = bench.asked().expect("both partitions are new to it");
+    let unverified = bench.unverified().expect("both partitions are new to it");
     assert_eq!(
         (
-            asked.api_version,
-            asked.transactional_id.as_str(),
-            asked.producer_id,
-            asked.producer_epoch
+            unverified.api_version,
+            unverified.transactional_id.as_str(),
+            unverified.producer_id,
+            unverified.producer_epoch
         ),
         (OLD, "tx", PRODUCER, 0)
     );
-    assert_eq!(asked.partitions, [("t".into(), 0), ("u".into(), 0)]);
+    assert_eq!(unverified.partitions, [("t".into(), 0), ("u".into(), 0)]);
     assert_eq!(bench.results(OLD), Vec::<Vec<_>>::new());
-    assert_eq!(bench.end_offset(bench.t), 0, "nothing is appended before the answer");
-    assert!(bench.answer(&asked, &[]));
+    assert_eq!(bench.end_offset(bench.t), 0, "nothing is appended before the response");
+    assert!(bench.respond(&unverified, &[]));
     assert_eq!(bench.results(OLD), [[(0, 0), (0, 0)]]);
     // The transaction is open now, so no further verification is needed.
     bench.send(OLD, &[("t", &batch(0, 1))]);
-    assert_eq!(bench.asked(), None);
+    assert_eq!(bench.unverified(), None);
     assert_eq!(bench.results(OLD), [[(0, 1)]]);
     // After the transaction ends, the next one is verified again.
     assert_eq!(bench.end(0, MarkerType::Commit, 0), Ok(2));
     bench.send(OLD, &[("t", &batch(0, 2))]);
-    assert!(bench.asked().is_some());
+    assert!(bench.unverified().is_some());
 }
 
 #[test]
 fn only_the_partition_outside_the_transaction_is_rejected() {
     let mut bench = Bench::new();
     bench.send(OLD, &[("t", &batch(0, 0)), ("u", &batch(0, 0))]);
-    let asked = bench.asked().expect("asked");
-    bench.answer(&asked, &[("t", 48)]);
+    let unverified = bench.unverified().expect("a verification");
+    bench.respond(&unverified, &[("t", 48)]);
     assert_eq!(bench.results(OLD), [[(48, -1), (0, 0)]]);
     assert_eq!((bench.end_offset(bench.t), bench.end_offset(bench.u)), (0, 1));
-    assert!(!bench.answer(&asked, &[]), "an answer counts once");
+    assert!(!bench.respond(&unverified, &[]), "a response counts once");
 }
 
 #[test]
 fn a_verification_is_invalid_if_its_transaction_ended_meanwhile() {
     let mut bench = Bench::new();
     bench.send(OLD, &[("t", &batch(0, 0))]);
-    let asked = bench.asked().expect("asked");
+    let unverified = bench.unverified().expect("a verification");
     // The coordinator aborts the transaction after verifying it, but before the verification response arrives. By then,
     // the producer may have begun another transaction.
     bench.end(0, MarkerType::Abort, 0).expect("appended");
-    bench.answer(&asked, &[]);
+    bench.respond(&unverified, &[]);
     assert_eq!(bench.results(OLD), [[(48, -1)]], "INVALID_TXN_STATE");
     assert_eq!(bench.end_offset(bench.t), 1, "only the marker");
 }
@@ -185,9 +185,9 @@ fn a_marker_does_not_invalidate_the_verification_of_the_next_transaction() {
         assert_eq!(bench.produced(ADDS, &batch(0, 0)), (0, 0));
         // The next transaction's batch arrives before the previous transaction's marker.
         bench.send(ADDS, &[("t", &batch(1, 0))]);
-        let asked = bench.asked().expect("asked");
+        let unverified = bench.unverified().expect("a verification");
         assert_eq!(bench.end(marker_epoch, MarkerType::Commit, transaction_version), Ok(1));
-        assert!(bench.answer(&asked, &[]));
+        assert!(bench.respond(&unverified, &[]));
         assert_eq!(bench.results(ADDS), [[expected]], "marker of epoch {marker_epoch}");
     }
 }
@@ -208,10 +208,10 @@ fn requests_after_one_under_verification_keep_their_order() {
     let mut bench = Bench::new();
     bench.send(ADDS, &[("t", &batch(0, 0))]);
     bench.send(ADDS, &[("t", &batch(0, 1))]);
-    let asked = bench.asked().expect("about the first alone");
-    assert_eq!(bench.asked(), None);
-    bench.answer(&asked, &[]);
-    assert_eq!(bench.asked(), None, "the second finds the transaction open");
+    let unverified = bench.unverified().expect("about the first alone");
+    assert_eq!(bench.unverified(), None);
+    bench.respond(&unverified, &[]);
+    assert_eq!(bench.unverified(), None, "the second finds the transaction open");
     assert_eq!(bench.results(ADDS), [[(0, 0)], [(0, 1)]]);
 }
 
@@ -221,10 +221,10 @@ fn a_second_request_does_not_overtake_a_rejected_first() {
         let mut bench = Bench::new();
         bench.send(version, &[("t", &batch(0, 0))]);
         bench.send(version, &[("t", &batch(0, 1))]);
-        let first = bench.asked().expect("asked");
-        bench.answer(&first, &[("t", 19)]);
-        let second = bench.asked().expect("still no transaction is open");
-        bench.answer(&second, &[]);
+        let first = bench.unverified().expect("a verification");
+        bench.respond(&first, &[("t", 19)]);
+        let second = bench.unverified().expect("still no transaction is open");
+        bench.respond(&second, &[]);
         assert_eq!(
             bench.results(version),
             [[(19, -1)], [(45, -1)]],
@@ -253,7 +253,7 @@ fn markers_of_transaction_version_2_have_a_higher_epoch() {
     assert_eq!(bench.end(3, MarkerType::Commit, 2), Err(47));
     // A late retry with the first record's epoch is fenced without querying the coordinator.
     bench.send(ADDS, &[("t", &batch(3, 1))]);
-    assert_eq!(bench.asked(), None);
+    assert_eq!(bench.unverified(), None);
     assert_eq!(bench.results(ADDS), [[(47, -1)]]);
     assert_eq!(bench.produced(ADDS, &batch(4, 0)), (0, 3));
 }
@@ -292,20 +292,23 @@ fn older_clients_are_not_verified_if_verification_is_disabled() {
     let mut bench = Bench::new();
     bench.world.plane.verify_transactions(false);
     bench.send(OLD, &[("t", &batch(0, 0))]);
-    assert_eq!(bench.asked(), None);
+    assert_eq!(bench.unverified(), None);
     assert_eq!(bench.results(OLD), [[(0, 0)]]);
     bench.end(0, MarkerType::Commit, 0).expect("appended");
     bench.send(ADDS, &[("t", &batch(0, 1))]);
-    assert!(bench.asked().is_some(), "others would not have their partition added");
+    assert!(
+        bench.unverified().is_some(),
+        "others would not have their partition added"
+    );
 }
 
 #[test]
 fn a_connection_may_close_during_verification() {
     let mut bench = Bench::new();
     bench.send(OLD, &[("t", &batch(0, 0))]);
-    let asked = bench.asked().expect("asked");
+    let unverified = bench.unverified().expect("a verification");
     bench.world.plane.close_session(bench.client);
-    assert!(!bench.answer(&asked, &[]));
+    assert!(!bench.respond(&unverified, &[]));
     assert_eq!(bench.end_offset(bench.t), 0);
 }
 
@@ -313,10 +316,10 @@ fn a_connection_may_close_during_verification() {
 fn records_sent_before_a_disconnect_are_still_appended() {
     let mut bench = Bench::new();
     bench.send(OLD, &[("t", &batch(0, 0))]);
-    let asked = bench.asked().expect("asked");
+    let unverified = bench.unverified().expect("a verification");
     bench.world.plane.on_end_of_input(bench.client);
     assert!(!bench.world.plane.session(bench.client).expect("open").is_finished());
-    bench.answer(&asked, &[]);
+    bench.respond(&unverified, &[]);
     assert_eq!(bench.results(OLD), [[(0, 0)]], "it may still listen");
     assert!(bench.world.plane.session(bench.client).expect("open").is_finished());
     assert_eq!(bench.end_offset(bench.t), 1);
@@ -326,10 +329,10 @@ fn records_sent_before_a_disconnect_are_still_appended() {
 fn a_partition_may_be_removed_during_verification() {
     let mut bench = Bench::new();
     bench.send(OLD, &[("t", &batch(0, 0)), ("u", &batch(0, 0))]);
-    let asked = bench.asked().expect("asked");
+    let unverified = bench.unverified().expect("a verification");
     let now = bench.world.now();
     bench.world.plane.stop_serving(bench.t, now);
-    bench.answer(&asked, &[]);
+    bench.respond(&unverified, &[]);
     assert_eq!(bench.results(OLD), [[(3, -1), (0, 0)]], "UNKNOWN_TOPIC_OR_PARTITION");
 }
 
@@ -353,7 +356,7 @@ fn a_marker_wakes_read_committed_fetches() {
         bench.world.send(impatient, &uncommitted.request(1));
         let seen = bench.world.fetched(impatient).expect("at once");
         assert_eq!((seen.batches(), seen.partitions[0].last_stable_offset), (&[0][..], 0));
-        assert_eq!(seen.partitions[0].aborted, None, "nobody asked");
+        assert_eq!(seen.partitions[0].aborted, None, "they were not requested");
         bench.end(0, marker_type, 0).expect("appended");
         let seen = bench.world.fetched(reader).expect("woken");
         assert_eq!(seen.batches(), [0, 1]);

@@ -71,7 +71,7 @@ pub fn produce_result(response: &[u8]) -> (i16, i64) {
 }
 
 /// Sets every last fetched epoch in a version 17 fetch request to -1.
-pub fn forget_epochs(request: &mut [u8]) {
+pub fn clear_epochs(request: &mut [u8]) {
     let client_id_len = i16::from_be_bytes([request[12], request[13]]) as usize;
     // Skip the header, max wait, byte limits, isolation level and session.
     let mut reader = Reader::at(request, 14 + client_id_len + 1 + 4 + 4 + 4 + 1 + 4 + 4);

@@ -12,8 +12,8 @@ use ottla_plane::data_plane::SessionId;
 use ottla_plane::partition::IsrChange;
 
 use crate::chance::Chance;
-use crate::clients::{forget_epochs, produce_request, produce_result, read_from};
-use crate::controller::{Controller, Refusal};
+use crate::clients::{clear_epochs, produce_request, produce_result, read_from};
+use crate::controller::{Controller, Rejection};
 use crate::node::{Node, WALL_MS};
 
 const BROKERS: [i32; 3] = [1, 2, 3];
@@ -28,11 +28,11 @@ pub enum Bug {
     /// Records are acknowledged before the followers have them.
     EarlyAcknowledgement,
     /// Followers omit their last fetched epoch.
-    ForgottenEpoch,
+    IgnoredEpoch,
     /// The leader applies its ISR proposals without the controller.
     IsrWithoutController,
     /// A broker that lost its last disk writes stays eligible to lead.
-    ForgottenLoss,
+    IgnoredLoss,
     /// A broker sometimes loses the notifications of changed partitions.
     MissedWakeUp,
 }
@@ -40,9 +40,9 @@ pub enum Bug {
 impl Bug {
     pub const ALL: [Self; 5] = [
         Self::EarlyAcknowledgement,
-        Self::ForgottenEpoch,
+        Self::IgnoredEpoch,
         Self::IsrWithoutController,
-        Self::ForgottenLoss,
+        Self::IgnoredLoss,
         Self::MissedWakeUp,
     ];
 }
@@ -152,13 +152,13 @@ impl Cluster {
     pub fn step(&mut self) {
         self.now_ms += self.chance.between(0, 8) as i64;
         if !self.is_healed {
-            self.make_trouble();
+            self.inject_fault();
         }
         self.bring_back();
         for id in BROKERS {
             for _ in 0..self.acked.len().div_ceil(BUSY_PARTITIONS) {
                 self.learn(id);
-                self.ask_controller(id);
+                self.call_controller(id);
             }
             self.audit(id);
             self.fetch(id);
@@ -182,7 +182,7 @@ impl Cluster {
         self.check_watermarks();
     }
 
-    fn make_trouble(&mut self) {
+    fn inject_fault(&mut self) {
         let id = BROKERS[self.chance.below(3) as usize];
         match self.chance.below(400) {
             0..=2 => self.crash(id, Crash::ProcessDies),
@@ -253,7 +253,7 @@ impl Cluster {
                 self.controller.fence(id);
             }
             if down_ms > 50 && (self.is_healed || self.chance.percent(3)) {
-                let has_lost = std::mem::take(&mut machine.has_lost) && self.bug != Some(Bug::ForgottenLoss);
+                let has_lost = std::mem::take(&mut machine.has_lost) && self.bug != Some(Bug::IgnoredLoss);
                 machine.node = Some(Node::start(id, &machine.fs, self.acked.len()));
                 self.controller.register(id, has_lost);
             }
@@ -294,7 +294,7 @@ impl Cluster {
         }
     }
 
-    fn ask_controller(&mut self, id: i32) {
+    fn call_controller(&mut self, id: i32) {
         let now_ms = self.now_ms;
         let machine = self.machines.get_mut(&id).expect("known");
         let Some(node) = machine.node.as_mut() else { return };
@@ -326,8 +326,8 @@ impl Cluster {
                     node.assume_role(index, &decided, now_ms);
                 }
             }
-            Ok(()) | Err(Refusal::Outdated) => {}
-            Err(Refusal::Ineligible) => node.partition(index).reject_isr_change(change.partition_epoch),
+            Ok(()) | Err(Rejection::Outdated) => {}
+            Err(Rejection::Ineligible) => node.partition(index).reject_isr_change(change.partition_epoch),
         }
     }
 
@@ -373,8 +373,8 @@ impl Cluster {
         let Some(mut request) = nudge.or_else(|| fetcher.next_request(broker_epoch, now_ms)) else {
             return;
         };
-        if self.bug == Some(Bug::ForgottenEpoch) {
-            forget_epochs(&mut request);
+        if self.bug == Some(Bug::IgnoredEpoch) {
+            clear_epochs(&mut request);
         }
         if !self.links.contains_key(&(id, leader_id)) {
             let Some(leader) = self.node(leader_id) else {
@@ -523,7 +523,7 @@ impl Cluster {
         let records = match read_from(node, index, position, leader_epoch) {
             Ok(records) => records,
             Err(Error::NotLeader { .. } | Error::UnknownLeaderEpoch { .. }) => return,
-            Err(error) => panic!("a reader at {position} is told: {error}"),
+            Err(error) => panic!("a reader at {position} gets: {error}"),
         };
         for (offset, value) in records {
             self.positions[index] = offset + 1;

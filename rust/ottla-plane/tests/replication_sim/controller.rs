@@ -31,7 +31,7 @@ pub struct Controller {
 
 /// Why an ISR change is rejected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Refusal {
+pub enum Rejection {
     /// The proposal is based on stale metadata.
     Outdated,
     /// The proposed ISR contains an ineligible replica.
@@ -163,19 +163,19 @@ impl Controller {
     }
 
     /// Handles an `AlterPartition` request.
-    pub fn alter(&mut self, from: i32, index: usize, change: &IsrChange) -> Result<(), Refusal> {
+    pub fn alter(&mut self, from: i32, index: usize, change: &IsrChange) -> Result<(), Rejection> {
         let partition = &self.partitions[index];
         let is_current = partition.leader == from
             && partition.leader_epoch == change.leader_epoch
             && partition.partition_epoch == change.partition_epoch;
         if !is_current {
-            return Err(Refusal::Outdated);
+            return Err(Rejection::Outdated);
         }
         let is_eligible = |(id, epoch): &(i32, i64)| {
             self.is_alive(*id) && (*epoch == -1 || self.broker_epochs.get(id) == Some(epoch))
         };
         if !change.new_isr.iter().all(is_eligible) {
-            return Err(Refusal::Ineligible);
+            return Err(Rejection::Ineligible);
         }
         self.change(index, change.new_isr.iter().map(|(id, _)| *id).collect(), None);
         Ok(())

@@ -19,7 +19,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use cluster::{Bug, Cluster};
 
-const STEPS_OF_TROUBLE: u64 = 1_500;
+const STEPS_WITH_FAULTS: u64 = 1_500;
 /// Some runs have this many partitions that rarely change.
 const QUIET_PARTITIONS: usize = 30;
 const STEPS_TO_HEAL_MAX: u64 = 3_000;
@@ -42,7 +42,7 @@ fn seeds() -> Vec<u64> {
 
 fn run(seed: u64, bug: Option<Bug>) -> Cluster {
     let mut cluster = Cluster::new(seed, bug, if seed % 25 == 3 { QUIET_PARTITIONS } else { 0 });
-    for _ in 0..STEPS_OF_TROUBLE {
+    for _ in 0..STEPS_WITH_FAULTS {
         cluster.step();
     }
     cluster.heal();

@@ -10,7 +10,7 @@ use ottla_record::control::MarkerType;
 use ottla_record::validate::Origin;
 
 use super::support::{WALL_MS, append, validated};
-use super::transactions::{Fixture, told_by_markers};
+use super::transactions::{Fixture, derived_from_markers};
 
 /// Writes enough index rows that the older ones are evicted from memory and exist only in the file.
 #[test]
@@ -39,8 +39,8 @@ fn a_read_reports_overlapping_aborted_transactions_from_memory_and_files() {
         let end = log.last_stable_offset();
         for offset in (0..end).step_by(997).chain(end - 9..end) {
             for max_bytes in [1, 500, 5_000, 1 << 20] {
-                let (next, told) = log.read_committed(offset, max_bytes);
-                assert_eq!(told, overlapping(offset, next), "{offset} to {next}");
+                let (next, reported) = log.read_committed(offset, max_bytes);
+                assert_eq!(reported, overlapping(offset, next), "{offset} to {next}");
             }
             assert_eq!(log.aborted(offset), overlapping(offset, end), "from {offset}");
         }
@@ -70,15 +70,19 @@ fn aborted_transactions_match_the_markers_after_a_full_disk_at_any_write() {
                     log.fs.heal();
                     log.settle();
                     run_transactions(&log, 14..14 + i64::from(after) % 4);
-                    let (aborted, last_stable_offset) = told_by_markers(&log.partition);
+                    let (aborted, last_stable_offset) = derived_from_markers(&log.partition);
                     assert_eq!(log.last_stable_offset(), last_stable_offset, "{context}");
                     assert_eq!(log.aborted(0), aborted, "{context}");
                     log.restart(crash);
-                    assert_eq!(told_by_markers(&log.partition).0, aborted, "{context}, restarted");
+                    assert_eq!(derived_from_markers(&log.partition).0, aborted, "{context}, restarted");
                     assert_eq!(log.aborted(0), aborted, "{context}, restarted");
                     run_transactions(&log, 20..24);
                     log.restart(Some(Crash::ProcessDies));
-                    assert_eq!(log.aborted(0), told_by_markers(&log.partition).0, "{context}, later");
+                    assert_eq!(
+                        log.aborted(0),
+                        derived_from_markers(&log.partition).0,
+                        "{context}, later"
+                    );
                 }
             }
         }

@@ -180,7 +180,7 @@ fn loss_of_synced_data_is_reported() {
     std::fs::write(scratch.0.join("t-0/00000000000000000000.log"), b"").unwrap();
     let dir = LogDir::open(&dir_options(Arc::new(RealFs), &scratch.0)).unwrap();
     let _partition = open(&dir, "t", LogConfig::default());
-    let told = dir.drain_warnings();
+    let reported = dir.drain_warnings();
     let expected = "t-0: the log ends at 0, but everything below 2 had been synced: the disk has lost it";
-    assert!(told.iter().any(|line| line == expected), "{told:?}");
+    assert!(reported.iter().any(|line| line == expected), "{reported:?}");
 }

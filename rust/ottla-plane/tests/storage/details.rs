@@ -117,7 +117,7 @@ fn the_latest_offset_is_unavailable_until_the_new_epoch_is_committed() {
     assert_eq!(
         list(LATEST_TIMESTAMP, None).unwrap().offset,
         1,
-        "a follower asks for the log's end"
+        "a follower requests the log's end"
     );
     assert_eq!(
         list(EARLIEST_TIMESTAMP, Some(Isolation::ReadUncommitted))

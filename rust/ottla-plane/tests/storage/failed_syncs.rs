@@ -17,37 +17,37 @@ const RECORDS: i64 = 30;
 
 /// Returns logs whose first segment has just lost records in a failed sync, and whose later segments were synced after
 /// that failure.
-fn logs_that_forgot() -> Vec<(SimFs, Arc<LogDir>, Arc<Partition>)> {
+fn logs_with_lost_pages() -> Vec<(SimFs, Arc<LogDir>, Arc<Partition>)> {
     let first = Path::new("/log/t-0/00000000000000000000.log");
-    let forget = |fs: SimFs| {
+    let lose_pages = |fs: SimFs| {
         let dir = open_dir(&fs);
         let partition = open(&dir, "t", small_segments());
         for _ in 0..RECORDS {
             commit(&dir, &partition, &send(&partition).unwrap());
         }
         let size_bytes = fs.file_size_bytes(first).unwrap();
-        fs.inject(fault(first.to_str().unwrap(), Operation::Sync, Effect::Forgets));
+        fs.inject(fault(first.to_str().unwrap(), Operation::Sync, Effect::DropsPages));
         while dir.step_background() {}
         (fs.file_size_bytes(first).unwrap() < size_bytes).then_some((fs, dir, partition))
     };
-    let logs: Vec<_> = (0..20).map(SimFs::new).filter_map(forget).collect();
+    let logs: Vec<_> = (0..20).map(SimFs::new).filter_map(lose_pages).collect();
     assert!(logs.len() > 5);
     logs
 }
 
-fn expect_refusal(partition: &Partition, last_offset: i64) {
-    let refusal = partition.reopen(true, WALL_MS).unwrap_err().to_string();
-    assert!(refusal.contains("the disk has lost offsets"), "{refusal}");
-    assert!(refusal.ends_with(&format!("to {last_offset}")), "{refusal}");
+fn expect_rejection(partition: &Partition, last_offset: i64) {
+    let rejection = partition.reopen(true, WALL_MS).unwrap_err().to_string();
+    assert!(rejection.contains("the disk has lost offsets"), "{rejection}");
+    assert!(rejection.ends_with(&format!("to {last_offset}")), "{rejection}");
     assert!(matches!(send(partition), Err(Error::LogOffline { .. })));
 }
 
 #[test]
 fn a_log_that_lost_acknowledged_records_reopens_only_if_loss_is_allowed() {
-    for (_, dir, partition) in logs_that_forgot() {
+    for (_, dir, partition) in logs_with_lost_pages() {
         settle(&dir, &[&partition]);
-        expect_refusal(&partition, RECORDS - 1);
-        expect_refusal(&partition, RECORDS - 1);
+        expect_rejection(&partition, RECORDS - 1);
+        expect_rejection(&partition, RECORDS - 1);
         partition.reopen(false, WALL_MS).unwrap();
         assert!(partition.offsets().high_watermark < RECORDS);
         commit(&dir, &partition, &send(&partition).unwrap());
@@ -57,17 +57,17 @@ fn a_log_that_lost_acknowledged_records_reopens_only_if_loss_is_allowed() {
 
 #[test]
 fn a_truncation_does_not_hide_a_sync_that_failed_meanwhile() {
-    for (_, dir, partition) in logs_that_forgot() {
+    for (_, dir, partition) in logs_with_lost_pages() {
         partition.truncate_to(RECORDS - 2, WALL_MS).unwrap_err();
         settle(&dir, &[&partition]);
-        expect_refusal(&partition, RECORDS - 3);
+        expect_rejection(&partition, RECORDS - 3);
     }
 }
 
 #[test]
 fn startup_fully_checks_a_log_that_was_not_recovered() {
     for is_stopped in [false, true] {
-        for (fs, dir, partition) in logs_that_forgot() {
+        for (fs, dir, partition) in logs_with_lost_pages() {
             settle(&dir, &[&partition]);
             if is_stopped {
                 partition.close().unwrap_err();
@@ -94,7 +94,7 @@ fn startup_checks_all_logs_after_a_shutdown_whose_sync_failed() {
         for _ in 0..200 {
             commit(&dir, &partition, &send(&partition).unwrap());
         }
-        fs.inject(fault(".log", Operation::Sync, Effect::Forgets));
+        fs.inject(fault(".log", Operation::Sync, Effect::DropsPages));
         partition.close().unwrap();
         dir.close().unwrap_err();
         let dir = open_dir(&fs);
@@ -105,7 +105,7 @@ fn startup_checks_all_logs_after_a_shutdown_whose_sync_failed() {
 
 #[test]
 fn startup_detects_a_failed_sync_whose_completion_was_never_processed() {
-    for (fs, _dir, _partition) in logs_that_forgot() {
+    for (fs, _dir, _partition) in logs_with_lost_pages() {
         fs.restart(Crash::ProcessDies);
         let dir = open_dir(&fs);
         assert!(dir.had_failed_logs());
@@ -126,7 +126,7 @@ fn startup_detects_a_sync_that_failed_while_the_previous_startup_opened_other_lo
         fs.restart(Crash::ProcessDies);
         let dir = open_dir(&fs);
         let _partition = open(&dir, "t", small_segments());
-        fs.inject(fault(".log", Operation::Sync, Effect::Forgets));
+        fs.inject(fault(".log", Operation::Sync, Effect::DropsPages));
         while dir.step_background() {}
         fs.restart(Crash::ProcessDies);
         let dir = open_dir(&fs);
@@ -143,7 +143,7 @@ fn startup_detects_a_sync_that_failed_during_a_truncation() {
     for _ in 0..RECORDS {
         commit(&dir, &partition, &send(&partition).unwrap());
     }
-    fs.inject(fault(".log", Operation::Sync, Effect::Forgets));
+    fs.inject(fault(".log", Operation::Sync, Effect::DropsPages));
     partition.truncate_to(RECORDS - 2, WALL_MS).unwrap_err();
     fs.restart(Crash::ProcessDies);
     assert!(open_dir(&fs).had_failed_logs());
@@ -152,11 +152,11 @@ fn startup_detects_a_sync_that_failed_during_a_truncation() {
 /// After a failed sync, the kernel may mark pages as clean although they were never written to disk.
 #[test]
 fn startup_rewrites_the_unsynced_data_of_a_failed_log() {
-    for (fs, _dir, _partition) in logs_that_forgot() {
+    for (fs, _dir, _partition) in logs_with_lost_pages() {
         fs.restart(Crash::ProcessDies);
         fs.inject(fault(".log", Operation::Sync, Effect::Fails(libc::EIO)));
-        let refusal = try_open(&open_dir(&fs), "t", small_segments()).unwrap_err();
-        assert!(refusal.to_string().contains("rewriting unsynced"), "{refusal}");
+        let rejection = try_open(&open_dir(&fs), "t", small_segments()).unwrap_err();
+        assert!(rejection.to_string().contains("rewriting unsynced"), "{rejection}");
     }
 }
 
@@ -168,7 +168,7 @@ fn a_log_goes_offline_before_its_failed_sync_is_recorded_on_disk() {
     for _ in 0..RECORDS {
         commit(&dir, &partition, &send(&partition).unwrap());
     }
-    fs.inject(fault(".log", Operation::Sync, Effect::Forgets));
+    fs.inject(fault(".log", Operation::Sync, Effect::DropsPages));
     std::thread::scope(|scope| {
         while_a_checkpoint_stalls(&fs, &dir, || {
             scope.spawn(|| dir.step_background());
@@ -193,8 +193,8 @@ fn a_corrupt_log_is_not_rewritten_on_each_attempt() {
         fs.restart(Crash::ProcessDies);
         let dir = open_dir(&fs);
         for _ in 0..3 {
-            let refusal = try_open(&dir, "t", LogConfig::default()).unwrap_err();
-            assert!(matches!(refusal, Error::Corrupt { .. }), "{refusal}");
+            let rejection = try_open(&dir, "t", LogConfig::default()).unwrap_err();
+            assert!(matches!(rejection, Error::Corrupt { .. }), "{rejection}");
             fs.inject(fault(".log", Operation::Write, Effect::Fails(libc::EIO)));
         }
         fs.heal();

@@ -84,13 +84,13 @@ pub fn check_prefix(partition: &Partition) {
 fn a_full_disk_rejects_appends_and_recovers_without_a_restart() {
     // Vary the free space, so that the disk fills up while writing each kind of file (log, index, snapshot, leader
     // epoch), in the middle of a batch, and during a segment roll.
-    for room in (0..4000).step_by(13) {
-        let fs = SimFs::new(room);
+    for free_bytes in (0..4000).step_by(13) {
+        let fs = SimFs::new(free_bytes);
         let dir = open_dir(&fs);
         let partition = open(&dir, "t", small_segments());
-        fs.set_capacity(Some(fs.used_bytes() + room));
+        fs.set_capacity(Some(fs.used_bytes() + free_bytes));
         let mut waiting = Vec::new();
-        let refused = loop {
+        let rejected = loop {
             match send(&partition) {
                 Ok(appended) => waiting.push(appended),
                 Err(error) => break error,
@@ -101,8 +101,8 @@ fn a_full_disk_rejects_appends_and_recovers_without_a_restart() {
             }
             assert!(partition.offsets().log_end_offset < 100);
         };
-        assert!(matches!(refused, Error::NoSpace { .. }), "{refused}");
-        assert_eq!(refused.kafka_code(), 56);
+        assert!(matches!(rejected, Error::NoSpace { .. }), "{rejected}");
+        assert_eq!(rejected.kafka_code(), 56);
         settle(&dir, &[&partition]);
         assert!(dir.is_full());
         let end = partition.offsets().log_end_offset;
@@ -111,7 +111,7 @@ fn a_full_disk_rejects_appends_and_recovers_without_a_restart() {
         for appended in &waiting {
             match partition.append_state(appended) {
                 AppendState::Failed => lost += 1,
-                AppendState::Committed => assert_eq!(lost, 0, "nothing is kept behind a hole"),
+                AppendState::Committed => assert_eq!(lost, 0, "nothing is kept after a hole"),
                 state => panic!("{appended:?} is {state:?}"),
             }
         }
@@ -149,11 +149,11 @@ fn a_full_disk_rejects_appends_and_recovers_without_a_restart() {
 
 #[test]
 fn the_process_dies_while_the_disk_is_full() {
-    for room in (0..4000).step_by(17) {
-        let fs = SimFs::new(room);
+    for free_bytes in (0..4000).step_by(17) {
+        let fs = SimFs::new(free_bytes);
         let dir = open_dir(&fs);
         let partition = open(&dir, "t", small_segments());
-        fs.set_capacity(Some(fs.used_bytes() + room));
+        fs.set_capacity(Some(fs.used_bytes() + free_bytes));
         while send(&partition).is_ok() {
             settle(&dir, &[&partition]);
         }
@@ -179,9 +179,9 @@ fn internal_topics_may_use_the_reserved_space() {
         open(&dir, "__consumer_offsets", LogConfig::default()),
     );
     fs.set_capacity(Some(1 << 20));
-    let (refused, taken) = (append(&ordinary, &[b"a"], WALL_MS), append(&internal, &[b"a"], WALL_MS));
+    let (rejected, taken) = (append(&ordinary, &[b"a"], WALL_MS), append(&internal, &[b"a"], WALL_MS));
     settle(&dir, &[&ordinary, &internal]);
-    assert_eq!(ordinary.append_state(&refused), AppendState::Failed);
+    assert_eq!(ordinary.append_state(&rejected), AppendState::Failed);
     assert_eq!(internal.append_state(&taken), AppendState::Committed);
     assert!(
         ordinary
@@ -484,7 +484,7 @@ fn a_coordinator_cannot_append_until_it_has_taken_the_lost_tail() {
         settle(&dir, &[&partition]); // the disk has free space again
         if is_reloaded {
             assert!(matches!(append(), Err(Error::LogOffline { .. })));
-            assert_eq!(partition.take_lost_tail(), None, "nobody knows yet");
+            assert_eq!(partition.take_lost_tail(), None, "it is not detected yet");
             partition.reopen(true, WALL_MS).unwrap();
         }
         assert!(matches!(append(), Err(Error::AppendsDiscarded { .. })));

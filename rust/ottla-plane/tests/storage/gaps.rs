@@ -101,7 +101,7 @@ fn a_failed_sync_leaves_no_gap_in_a_compacted_log_without_a_checkpoint() {
         let dir = restart(&fs, Crash::ProcessDies);
         let partition = open(&dir, "t", compacted());
         fill(&dir, &partition);
-        fs.inject(fault(&format!("{:020}.log", 0), Operation::Sync, Effect::Forgets));
+        fs.inject(fault(&format!("{:020}.log", 0), Operation::Sync, Effect::DropsPages));
         while dir.step_background() {}
         settle(&dir, &[&partition]);
         partition.reopen(false, WALL_MS).unwrap();

@@ -221,7 +221,7 @@ impl History {
             let mut bytes = vec![0; slice.len];
             slice.file.read_exact_at(&mut bytes, slice.position).unwrap();
             let read_end = Batches::new(&bytes).last().unwrap().unwrap().next_offset();
-            let told: Vec<_> = read
+            let reported: Vec<_> = read
                 .aborted
                 .unwrap()
                 .iter()
@@ -233,7 +233,7 @@ impl History {
                 .map(|row| (row.producer_id, row.first_offset))
                 .collect();
             expected.sort_unstable_by_key(|(_, first_offset)| *first_offset);
-            assert_eq!(told, expected, "the aborted transactions; {}", context());
+            assert_eq!(reported, expected, "the aborted transactions; {}", context());
             from = read_end;
         }
         for (epoch, end) in self.epoch_ends().into_iter().filter(|(_, end)| *end > start) {

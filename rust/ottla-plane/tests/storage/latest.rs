@@ -49,10 +49,10 @@ fn log_of(batches: &[(Rows, bool)]) -> Arc<Partition> {
 
 /// Returns the (offset, key, value, is transactional) of each record read, and the number of reads.
 fn shown(partition: &Partition, max_bytes: usize) -> (Vec<(i64, u8, u32, bool)>, usize) {
-    let (mut found, mut answers, mut offset) = (Vec::new(), 0, 0);
+    let (mut found, mut reads, mut offset) = (Vec::new(), 0, 0);
     while offset < partition.offsets().high_watermark {
         let bytes = partition.read_latest(offset, max_bytes).unwrap();
-        answers += 1;
+        reads += 1;
         for batch in Batches::new(&bytes) {
             let batch = batch.unwrap();
             assert!(
@@ -72,7 +72,7 @@ fn shown(partition: &Partition, max_bytes: usize) -> (Vec<(i64, u8, u32, bool)>,
             }
         }
     }
-    (found, answers)
+    (found, reads)
 }
 
 #[test]
@@ -80,8 +80,8 @@ fn a_long_log_of_few_keys_takes_one_short_read() {
     let batches: Vec<_> = (0..2000)
         .map(|number| (vec![(number as u8 % 4, number)], false))
         .collect();
-    let (found, answers) = shown(&log_of(&batches), 1000);
-    assert_eq!(answers, 1);
+    let (found, reads) = shown(&log_of(&batches), 1000);
+    assert_eq!(reads, 1);
     assert_eq!(
         found.iter().map(|(offset, ..)| *offset).collect::<Vec<_>>(),
         [1996, 1997, 1998, 1999]

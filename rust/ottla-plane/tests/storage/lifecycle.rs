@@ -243,7 +243,7 @@ fn records_that_replace_lost_ones_do_not_count_as_synced() {
     cut_file(&fs, 3 * BATCH_BYTES - 9);
     fs.restart(Crash::PowerFails);
     let partition = open(&open_dir(&fs), "t", LogConfig::default());
-    assert_eq!(partition.offsets().log_end_offset, 2, "a torn write, no damage");
+    assert_eq!(partition.offsets().log_end_offset, 2, "a torn write, no corruption");
 }
 
 #[test]
@@ -276,7 +276,7 @@ fn every_startup_rejects_a_corrupt_partition_until_it_is_repaired() {
     assert!(scanned[0] >= all, "{scanned:?}");
     assert!(
         scanned[1..].iter().all(|bytes| *bytes < all),
-        "the other is looked at in full once: {scanned:?}"
+        "the other is scanned in full once: {scanned:?}"
     );
     fs.flip_bit(Path::new(FIRST_SEGMENT), middle, 3).unwrap();
     for is_suspect in [true, false] {

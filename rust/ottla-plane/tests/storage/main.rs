@@ -1,9 +1,5 @@
 //! Black-box tests of storage.
-#![allow(
-    clippy::disallowed_methods,
-    missing_docs,
-    reason = "tests arrange files behind the broker's back"
-)]
+#![allow(clippy::disallowed_methods, missing_docs, reason = "tests arrange files directly")]
 
 mod aborted_transactions;
 mod basics;

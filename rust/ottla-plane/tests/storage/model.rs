@@ -280,12 +280,12 @@ impl Model {
         let end = end.max(self.log_start_offset);
         self.records.truncate(end);
         self.bases.retain(|base| *base < end);
-        self.forget_producer();
+        self.expire_producer();
         assert_eq!(self.partition.offsets().log_end_offset, end as i64);
     }
 
     /// Switches to a new producer. Sequence state after a truncation is outside the scope of this model.
-    fn forget_producer(&mut self) {
+    fn expire_producer(&mut self) {
         self.producer_id += 1;
         self.next_sequence = 0;
         self.sent.clear();

@@ -312,11 +312,12 @@ fn a_truncated_torn_write_never_becomes_valid() {
         let dry = torn.fork(0);
         let (dir, partition) = open_all(&dry).unwrap();
         assert_eq!(partition.recovery_report().cut.len(), 1);
-        let told = dir.drain_warnings();
+        let reported = dir.drain_warnings();
         assert!(
-            told.iter()
+            reported
+                .iter()
                 .any(|line| line.contains("t-0") && line.contains("were truncated")),
-            "{told:?}"
+            "{reported:?}"
         );
         drop((dir, partition));
         for (within, seed) in (0..=dry.changes() - before).flat_map(|within| (0..50).map(move |seed| (within, seed))) {

@@ -108,8 +108,8 @@ impl Fixture {
     pub fn aborted(&self, offset: i64) -> Vec<(i64, i64)> {
         let (mut at, mut found) = (offset, Vec::new());
         while at < self.last_stable_offset() {
-            let (next, told) = self.read_committed(at, 1 << 20);
-            found.extend(told);
+            let (next, reported) = self.read_committed(at, 1 << 20);
+            found.extend(reported);
             at = next;
         }
         found.sort_unstable_by_key(|(_, first)| *first);
@@ -124,12 +124,12 @@ impl Fixture {
             .read(offset, max_bytes, Isolation::ReadCommitted, true, -1, -1)
             .unwrap();
         let end = end_of(&result.slices).unwrap();
-        let told = result.aborted.unwrap();
-        assert!(told.is_sorted_by_key(|txn: &AbortedTxn| txn.first_offset));
-        assert!(told.iter().all(|txn| txn.first_offset < end), "behind what was read");
+        let reported = result.aborted.unwrap();
+        assert!(reported.is_sorted_by_key(|txn: &AbortedTxn| txn.first_offset));
+        assert!(reported.iter().all(|txn| txn.first_offset < end), "after what was read");
         (
             end,
-            told.iter().map(|txn| (txn.producer_id, txn.first_offset)).collect(),
+            reported.iter().map(|txn| (txn.producer_id, txn.first_offset)).collect(),
         )
     }
 
@@ -291,7 +291,7 @@ fn transactions_survive_every_kind_of_restart() {
 }
 
 /// Derives the aborted transactions and the last stable offset from the log's markers.
-pub fn told_by_markers(partition: &Partition) -> (Vec<(i64, i64)>, i64) {
+pub fn derived_from_markers(partition: &Partition) -> (Vec<(i64, i64)>, i64) {
     let (mut open, mut aborted) = (std::collections::BTreeMap::new(), Vec::new());
     let (mut offset, end) = (0, partition.offsets().high_watermark);
     while offset < end {
@@ -385,10 +385,10 @@ fn transaction_state_matches_the_markers_after_a_crash_in_any_change() {
                     partition,
                     config,
                 };
-                let told = (log.aborted(0), log.last_stable_offset());
+                let reported = (log.aborted(0), log.last_stable_offset());
                 assert_eq!(
-                    told,
-                    told_by_markers(&log.partition),
+                    reported,
+                    derived_from_markers(&log.partition),
                     "{crash:?} in change {at}, seed {seed}"
                 );
             }
@@ -477,7 +477,7 @@ fn a_transaction_whose_first_batch_was_lost_is_verified_again() {
     assert_ne!(second, first);
     assert!(
         matches!(append(first), Err(Error::InvalidTxnState { .. })),
-        "that answer was used"
+        "that response was used"
     );
     log.settle();
     append(second).unwrap();
@@ -524,7 +524,7 @@ fn batches_are_read_whole_with_the_outcome_of_their_transactions() {
     log.write(1, 2); // 8, open
     let read = |offset, max_bytes, isolation| {
         let read = log.partition.read_batches(offset, max_bytes, isolation).unwrap();
-        let mut told = Vec::new();
+        let mut reported = Vec::new();
         for (extent, batch) in read.batches.iter().zip(Batches::new(&read.bytes)) {
             let batch = batch.unwrap();
             assert_eq!(
@@ -532,10 +532,10 @@ fn batches_are_read_whole_with_the_outcome_of_their_transactions() {
                 (extent.base_offset, extent.last_offset)
             );
             assert_eq!(&read.bytes[extent.position..][..batch.size_bytes()], batch.bytes());
-            told.push((extent.base_offset, extent.is_aborted));
+            reported.push((extent.base_offset, extent.is_aborted));
         }
         assert_eq!(Batches::new(&read.bytes).count(), read.batches.len());
-        told
+        reported
     };
     let plain = |offsets: std::ops::RangeInclusive<i64>| offsets.map(|offset| (offset, false)).collect::<Vec<_>>();
     assert_eq!(read(0, 1 << 20, Isolation::ReadUncommitted), plain(0..=8));

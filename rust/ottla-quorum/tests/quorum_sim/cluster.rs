@@ -452,7 +452,7 @@ impl Cluster {
                 Ok(proposed) => {
                     self.waiting[at].insert((proposed.base_offset, proposed.epoch), first);
                 }
-                Err(error) => panic!("seed {}: an active leader refused: {error}", self.seed),
+                Err(error) => panic!("seed {}: an active leader rejected a proposal: {error}", self.seed),
             }
         }
         self.drain(at);

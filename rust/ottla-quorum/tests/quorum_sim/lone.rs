@@ -141,7 +141,7 @@ pub fn flip_everywhere() -> (u64, u64) {
     let disk = fresh_disk(1);
     let records = work(&disk);
     Lone::open(&disk).unwrap().0.writer.close().unwrap();
-    let (mut harmless, mut refused) = (0, 0);
+    let (mut harmless, mut rejected) = (0, 0);
     for path in disk.paths() {
         for position in 0..disk.file_size_bytes(&path).unwrap() as usize {
             let copy = disk.fork(position as u64);
@@ -160,11 +160,11 @@ pub fn flip_everywhere() -> (u64, u64) {
                         "{} byte {position}: {file}: {reason}",
                         path.display()
                     );
-                    refused += 1;
+                    rejected += 1;
                 }
                 Err(error) => panic!("{} byte {position}: {error}", path.display()),
             }
         }
     }
-    (harmless, refused)
+    (harmless, rejected)
 }

@@ -12,7 +12,7 @@ mod lone;
 
 use cluster::Cluster;
 
-const EVENTS_OF_TROUBLE: u64 = 4_000;
+const EVENTS_WITH_FAULTS: u64 = 4_000;
 const EVENTS_TO_HEAL_MAX: u64 = 20_000;
 
 fn number(name: &str) -> Option<u64> {
@@ -29,7 +29,7 @@ fn seeds() -> Vec<u64> {
 
 fn run(seed: u64, voters: usize) -> Cluster {
     let mut cluster = Cluster::new(seed, voters);
-    for _ in 0..EVENTS_OF_TROUBLE {
+    for _ in 0..EVENTS_WITH_FAULTS {
         cluster.step();
     }
     cluster.heal();
@@ -81,7 +81,7 @@ fn voters_come_and_go_and_lose_their_disks() {
     let (mut changes, mut lost_disks) = (0, 0);
     for seed in seeds() {
         let mut cluster = Cluster::new(seed, 3 + seed as usize % 3);
-        for event in 0..3 * EVENTS_OF_TROUBLE {
+        for event in 0..3 * EVENTS_WITH_FAULTS {
             cluster.step();
             changes += u64::from(event % 50 == 0 && cluster.change_voters());
             lost_disks += u64::from(event % 1_000 == 0 && cluster.replace_disk());
@@ -129,8 +129,8 @@ fn a_sole_voter_survives_a_crash_at_every_disk_change() {
 
 #[test]
 fn a_flipped_bit_anywhere_is_harmless_or_reported_with_its_file() {
-    let (harmless, refused) = lone::flip_everywhere();
-    println!("{refused} flips refused, {harmless} harmless");
+    let (harmless, rejected) = lone::flip_everywhere();
+    println!("{rejected} flips rejected, {harmless} harmless");
     // Many flips are harmless: most bytes are in the two snapshots, and one snapshot plus the log is enough to recover.
-    assert!(refused > 2_000);
+    assert!(rejected > 2_000);
 }

@@ -422,7 +422,7 @@ mod tests {
             (Codec::Zstd, 23),
             (Codec::Zstd, -131_073),
         ] {
-            let refused = Encoder::new(
+            let rejected = Encoder::new(
                 Compression {
                     codec,
                     level: Some(level),
@@ -430,7 +430,7 @@ mod tests {
                 Vec::new(),
             )
             .err();
-            assert_eq!(refused, Some(CompressionError::InvalidLevel { codec, level }));
+            assert_eq!(rejected, Some(CompressionError::InvalidLevel { codec, level }));
         }
     }
 }

@@ -334,7 +334,7 @@ fn unknown_tagged_fields_count_as_items() {
 
 #[test]
 fn values_too_large_for_their_wire_type_are_rejected() {
-    let refused = |kind, value| {
+    let rejected = |kind, value| {
         let shape = Shape::new(vec![Value::Null], vec![field("it", kind)], false);
         let message = Value::Struct(RefCell::new(vec![value]));
         write(&shape, &message, &mut Writer::default(), &Values).unwrap_err()
@@ -343,10 +343,13 @@ fn values_too_large_for_their_wire_type_are_rejected() {
         field: "it".to_owned(),
         value,
     };
-    assert_eq!(refused(Kind::Signed(2), Value::Signed(1 << 15)), too_large(1 << 15));
-    assert_eq!(refused(Kind::Unsigned(2), Value::Unsigned(1 << 16)), too_large(1 << 16));
+    assert_eq!(rejected(Kind::Signed(2), Value::Signed(1 << 15)), too_large(1 << 15));
     assert_eq!(
-        refused(Kind::String, Value::String("a".repeat(1 << 15))),
+        rejected(Kind::Unsigned(2), Value::Unsigned(1 << 16)),
+        too_large(1 << 16)
+    );
+    assert_eq!(
+        rejected(Kind::String, Value::String("a".repeat(1 << 15))),
         too_large(1 << 15)
     );
 }

@@ -317,7 +317,7 @@ def test_replying_to_a_forwarded_request_resumes_the_requests_after_it(lab: Nati
         requests = lab.turn()
     assert receive_frame(lab.client)[:4] == b"\0\0\0\x08"
     (request_id, *_) = requests[0]
-    lab.plane.refuse(lab.session_id, "not today")
+    lab.plane.reject(lab.session_id, "not today")
     assert lab.poll() == (True, [])
     assert lab.close_reason == "not today"
 

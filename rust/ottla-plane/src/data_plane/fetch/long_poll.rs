@@ -157,22 +157,22 @@ impl DataPlane {
             fetch,
             limits,
             mut found,
-            refused,
+            rejected,
             ..
         } = *parked;
         let files_max = self.files_max(session_id, limits);
-        let mut look = self.read_partitions(&fetch.wanted, limits, files_max, &mut found, now);
-        for (place, code) in refused {
-            look.responses[place] = PartitionResponse::error(look.responses[place].partition, code);
+        let mut fetch_read = self.read_partitions(&fetch.wanted, limits, files_max, &mut found, now);
+        for (place, code) in rejected {
+            fetch_read.responses[place] = PartitionResponse::error(fetch_read.responses[place].partition, code);
         }
         // An ACL may have changed during the wait, so omit records that are no longer known to be authorized. The
         // client's next fetch triggers a new authorization check.
-        for ((topic, _), response) in fetch.wanted.iter().zip(&mut look.responses) {
+        for ((topic, _), response) in fetch.wanted.iter().zip(&mut fetch_read.responses) {
             if !response.records.is_empty() && !self.is_fetch_granted(&limits, topic) {
                 response.records.clear();
             }
         }
-        let response = self.finish_fetch(fetch, look.responses, limits, now);
+        let response = self.finish_fetch(fetch, fetch_read.responses, limits, now);
         self.respond_to_fetch(session_id, slot_id, call, response, now);
         self.touch(session_id);
     }

@@ -22,7 +22,7 @@ use crate::partition::{
 };
 
 /// Maximum number of pending wants, and of remembered searches by time, per partition. A reader whose want is dropped
-/// asks again.
+/// retries.
 const WANTS_MAX: usize = 256;
 
 /// A read that waits for a download. Its argument is whether the download has failed.
@@ -55,7 +55,7 @@ pub struct CachedChunk {
 
 #[derive(Default)]
 pub(super) struct Reads {
-    /// By end offset. The flag is whether the next read of the chunk asks for the chunks after it.
+    /// By end offset. The flag is whether the next read of the chunk requests the chunks after it.
     chunks: BTreeMap<i64, (Arc<CachedChunk>, bool)>,
     wants: Vec<Want>,
     waiters: Vec<(i64, Waiter)>,
@@ -71,7 +71,7 @@ impl fmt::Debug for Reads {
 }
 
 impl Reads {
-    pub(super) fn forget_times(&mut self) {
+    pub(super) fn clear_times(&mut self) {
         self.times.clear();
     }
 
@@ -233,7 +233,7 @@ impl Partition {
     }
 
     /// Records the result for a `Want::Time`. Non-blocking.
-    pub fn answer_time(&self, timestamp: i64, found: Option<ListedOffset>) {
+    pub fn resolve_timestamp(&self, timestamp: i64, found: Option<ListedOffset>) {
         if let Some(remote) = &mut lock(&self.state).remote {
             if remote.reads.times.len() >= WANTS_MAX {
                 remote.reads.times.clear();

@@ -187,11 +187,11 @@ fn unknown_session_ids_and_mixed_topic_names_and_ids_are_rejected() {
         is_privileged: false,
         owner: None,
     };
-    let refused = client
+    let rejected = client
         .cache
         .begin(request, vec![], &[], 0)
         .expect_err("names in a session of ids");
-    assert_eq!((refused.error_code, refused.session_id), (TOPIC_ID_ERROR, 0));
+    assert_eq!((rejected.error_code, rejected.session_id), (TOPIC_ID_ERROR, 0));
     assert_eq!(
         client.fetch((id, 1), vec![], &[], at(5)).error_code,
         0,

@@ -70,7 +70,7 @@ fn no_request_is_decoded_while_a_control_request_is_pending() {
     assert_eq!((first.correlation_id, first.client_id.as_deref()), (1, Some("c")));
     assert!(session.next_step(5).is_none());
     assert!(session.reply(first.request_id, None));
-    assert!(!session.reply(first.request_id, None), "answered already");
+    assert!(!session.reply(first.request_id, None), "it already has a response");
     assert_eq!(owed(&mut session).correlation_id, 2);
 }
 
@@ -150,7 +150,7 @@ fn responses_before_a_rejected_request_are_still_sent() {
     let first = owed(&mut session);
     session.reply(first.request_id, Some(&[0, 0, 0, 1]));
     owed(&mut session);
-    session.refuse("not allowed".to_owned());
+    session.reject("not allowed".to_owned());
     assert!(!session.is_finished());
     let left_bytes = session.output().left_bytes();
     session.output().sent(left_bytes);
@@ -166,7 +166,7 @@ fn requests_sent_before_the_end_of_input_are_still_served() {
     for slot in slots {
         assert!(
             !session.is_finished(),
-            "whoever ends only his own side reads the answers"
+            "a client that closes only its sending side reads the responses"
         );
         session.complete(slot, vec![Chunk::Bytes(vec![0; 4])]);
     }
@@ -177,12 +177,12 @@ fn requests_sent_before_the_end_of_input_are_still_served() {
 
 #[test]
 fn only_requests_that_wait_for_other_clients_are_abandoned_at_the_end_of_input() {
-    for (api_key, is_answered) in [(API_VERSIONS, true), (JOIN_GROUP, false)] {
+    for (api_key, has_response) in [(API_VERSIONS, true), (JOIN_GROUP, false)] {
         let mut session = session_with(&[request(api_key, 1)]);
-        let asked = owed(&mut session);
+        let requested = owed(&mut session);
         session.end_of_input();
-        assert_eq!(session.is_finished(), !is_answered);
-        session.reply(asked.request_id, Some(&[0, 0, 0, 1]));
+        assert_eq!(session.is_finished(), !has_response);
+        session.reply(requested.request_id, Some(&[0, 0, 0, 1]));
         let left_bytes = session.output().left_bytes();
         session.output().sent(left_bytes);
         assert!(session.is_finished());
@@ -207,7 +207,7 @@ fn a_cached_response_has_the_correlation_id_of_each_request() {
     for _ in 0..2 {
         assert!(matches!(
             session.next_step(5),
-            Some(Step::Answered { api_key: API_VERSIONS })
+            Some(Step::Responded { api_key: API_VERSIONS })
         ));
     }
     let frames: Vec<_> = session.output().pending().collect();
@@ -244,13 +244,13 @@ fn withdrawing_a_cached_response_stops_it_and_returns_its_last_use() {
         request(API_VERSIONS, 2),
         request(API_VERSIONS, 3),
     ]);
-    let answer = cached_response(&[]);
-    let state = Arc::clone(&answer.state);
-    session.cache_response(answer);
+    let cached = cached_response(&[]);
+    let state = Arc::clone(&cached.state);
+    session.cache_response(cached);
     assert_eq!(state.take_last_sent_ms(), None);
-    assert!(matches!(session.next_step(7), Some(Step::Answered { .. })));
+    assert!(matches!(session.next_step(7), Some(Step::Responded { .. })));
     assert_eq!((state.take_last_sent_ms(), state.take_last_sent_ms()), (Some(7), None));
-    assert!(matches!(session.next_step(9), Some(Step::Answered { .. })));
+    assert!(matches!(session.next_step(9), Some(Step::Responded { .. })));
     assert_eq!(
         (state.withdraw(), state.withdraw(), state.take_last_sent_ms()),
         (Some(9), None, None)
@@ -263,8 +263,8 @@ fn no_request_is_served_natively_before_authentication() {
     let mut session = session_with(&[request(PRODUCE, 1), request(FETCH, 2), request(FETCH, 3)]);
     session.admission = Admission::Nothing;
     for _ in 0..2 {
-        let asked = owed(&mut session);
-        session.reply(asked.request_id, None);
+        let requested = owed(&mut session);
+        session.reply(requested.request_id, None);
     }
     session.admission = Admission::Everything;
     assert!(matches!(session.next_step(0), Some(Step::Native(_))));
@@ -277,6 +277,6 @@ fn a_cached_response_waits_for_earlier_responses() {
     let produce = native(&mut session);
     assert!(session.next_step(5).is_none());
     session.complete(produce, vec![Chunk::Bytes(vec![0, 0, 0, 1])]);
-    assert!(matches!(session.next_step(5), Some(Step::Answered { .. })));
+    assert!(matches!(session.next_step(5), Some(Step::Responded { .. })));
     assert_eq!(output(&mut session), vec![1, 4], "the second begins with its size");
 }
