@@ -148,6 +148,7 @@ def test_jaas_files_of_connect_and_of_the_registry(tmp_path: Path, monkeypatch: 
         ({"ssl.client.auth": "required"}, "needs HTTPS"),
         ({"ssl.keystore.location": "/no/such.pem"}, "Check ssl.keystore.location"),
         ({"ssl.keystore.location": "/no/such.pem", "ssl.client.authentication": "REQUIRED"}, "needs a trust store"),
+        ({"ssl.keystore.location": "f", "ssl.client.auth": "true", "ssl.client.authentication": "NONE"}, "contradict"),
     ],
 )
 def test_an_incomplete_configuration_never_leaves_the_port_open(settings: dict[str, str], message: str) -> None:

@@ -81,6 +81,9 @@ class Tls:
 
     def __init__(self, settings: Mapping[str, object], *, is_server: bool) -> None:
         self._values: dict[str, Any] = dict.fromkeys(TLS_KEYS) | read(TLS_KEYS, settings)
+        given = [name for name in ("ssl.client.auth", "ssl.client.authentication") if name in settings]
+        if is_server and len({TLS_KEYS[name].parse(settings[name], name=name) for name in given}) > 1:
+            raise InvalidConfig([ConfigError(given[0], f"{' and '.join(given)} contradict each other: remove one.")])
         self._is_server = is_server
         self.requires_certificate = self._values["ssl.client.auth"] == ssl.CERT_REQUIRED
         self._versions = self._file_versions()
