@@ -215,3 +215,21 @@ def test_a_parent_chart_can_include_it_twice_and_disable_it(tmp_path: Path) -> N
     # The parent chart would accept and ignore the option without its prefix.
     text = succeeded(helm("template", "shop", tmp_path, "--set", "ottla.enabled=false,Audit_log.enabled=true"))
     assert "--set Audit_log.upgrade.force=true" in text
+
+
+def test_long_names_stay_distinct() -> None:
+    prefix = "payments-platform-feature-branch-review-app-"
+    first, second = ({name for _, name in render(f"{SERVICES},fullnameOverride={prefix}{end}")} for end in "ab")
+    assert not first & second
+    assert max(len(name) for name in first if "." not in name) <= 55  # with `-registry-tls`
+
+
+def test_the_objects_are_complete_without_helm() -> None:
+    """Kustomize and kubectl do not know the release's namespace, and Argo CD compares the claims as a whole."""
+    values = f"{SERVICES},external.enabled=true,external.insecure=true,external.domain=a,serviceMonitor.enabled=true"
+    objects = render(f"{values},rack.source=node", "--namespace=123")
+    for (kind, name), each in objects.items():
+        is_global = kind.startswith(("ClusterRole", "ValidatingAdmissionPolicy"))
+        assert each["metadata"].get("namespace") == (None if is_global else "123"), (kind, name)
+    (claim,) = objects["StatefulSet", "ottla"]["spec"]["volumeClaimTemplates"]
+    assert (claim["apiVersion"], claim["kind"]) == ("v1", "PersistentVolumeClaim")

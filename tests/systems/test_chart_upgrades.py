@@ -283,6 +283,42 @@ def test_the_number_of_controllers_cannot_change(release: Release) -> None:
     succeeded(release.helm("install", "--dry-run=server", values=one))
 
 
+def test_a_stopped_cluster_does_not_restart_with_fewer_brokers(release: Release) -> None:
+    stable = {"auth": {"existingSecret": "mine"}}
+    release.start(5, by_helm=False, **stable)
+    succeeded(release.kubectl("scale", "statefulset/ottla", "--replicas=0"))
+    assert "decommission" in failed(release.kubectl("scale", "statefulset/ottla", "--replicas=3"))
+    for _ in range(2):  # the first attempt changes the policy
+        assert "decommission 3 4" in failed(release.apply(replicas=3, **stable))
+    succeeded(release.kubectl("scale", "statefulset/ottla", "--replicas=5"))
+
+
+def test_a_waiting_rollout_does_not_block_a_foreground_deletion(release: Release) -> None:
+    """Argo CD deletes an application in this way: the StatefulSet stays until its pods are gone."""
+    release.start()
+    release.set_ready(0, is_ready=False)
+    succeeded(release.upgrade(upgrade={"wait": True}, **CHANGE))
+    release.wait_held(2)
+    succeeded(release.kubectl("delete", "statefulset/ottla", "--cascade=foreground", "--wait=false"))
+    wait_until(lambda: release.api.client.delete(f"{release.core}/pods/ottla-2").is_success)  # as the garbage collector
+
+
+def test_an_upgrade_that_cannot_complete_changes_nothing(release: Release) -> None:
+    """A container that restarts reads the ConfigMap, even if the StatefulSet has not changed."""
+    release.start()
+    before = release.api.get(f"{release.core}/configmaps/ottla")
+    for values, message in [
+        ({"fullnameOverride": "kafka"}, "set fullnameOverride=ottla"),
+        ({"tls": {"existingSecret": "mine"}}, "from SASL_PLAINTEXT to SASL_SSL"),
+        ({"auth": {"enabled": False}}, "from SASL_PLAINTEXT to PLAINTEXT"),
+        ({"persistence": {"size": "30Gi"}}, "persistence.size"),
+        ({"persistence": {"storageClass": "fast"}}, "persistence.storageClass"),
+    ]:
+        assert message in failed(release.upgrade(**values, **CHANGE))
+    assert release.api.get(f"{release.core}/configmaps/ottla") == before
+    succeeded(release.upgrade(tls={"existingSecret": "mine"}, upgrade={"force": True}))
+
+
 def test_the_api_server_accepts_the_objects_of_other_values(release: Release) -> None:
     schema = {"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": True}}
     spec = {

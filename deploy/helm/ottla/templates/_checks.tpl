@@ -1,6 +1,36 @@
 {{/* Checks against the live objects. `lookup` finds none for `helm template`, and a rollback renders nothing, so
 admission.yaml has the API server check too. See docs/decisions/deployment.md. */}}
 
+{{- define "ottla.checkName" -}}
+{{- $name := include "ottla.name" . }}
+{{- $selector := include "ottla.selector" (list . "broker") | fromYaml }}
+{{- if .Release.IsUpgrade }}
+{{- range (lookup "apps/v1" "StatefulSet" .Release.Namespace "").items }}
+{{- if and (ne .metadata.name $name) (deepEqual .spec.selector.matchLabels $selector) }}
+{{- fail (printf "the brokers are named %s, and %s would replace them with a new, empty cluster: set fullnameOverride=%s" .metadata.name $name .metadata.name) }}
+{{- end }}
+{{- end }}
+{{- end }}
+{{- end -}}
+
+{{- define "ottla.persistence" -}}
+persistence.size={{ .Values.persistence.size }},persistence.storageClass={{ .Values.persistence.storageClass }}
+{{- end -}}
+
+{{/* Such an upgrade would fail or stall after it has changed the ConfigMap, which a restarted container reads. */}}
+{{- define "ottla.checkFixedValues" -}}
+{{- $live := lookup "apps/v1" "StatefulSet" .Release.Namespace (include "ottla.name" .) }}
+{{- $persistence := dig "metadata" "annotations" "ottla/persistence" "" $live }}
+{{- if and $persistence (ne $persistence (include "ottla.persistence" .)) }}
+{{- fail (printf "Kubernetes cannot change the volumes of a StatefulSet: set %s again. To grow a volume, edit its claim" $persistence) }}
+{{- end }}
+{{- $before := dig "metadata" "annotations" "ottla/protocol" "" $live }}
+{{- $after := include "ottla.protocol" . }}
+{{- if and $before (ne $before $after) (gt (dig "spec" "replicas" 0 $live | int) 1) (not .Values.upgrade.force) }}
+{{- fail (printf "auth.enabled and tls.existingSecret change the protocol from %s to %s, so a restarted broker could not connect to the others. To change it, with downtime, add %s and then delete all broker pods at once" $before $after (include "ottla.forceOption" .)) }}
+{{- end }}
+{{- end -}}
+
 {{- define "ottla.checkControllers" -}}
 {{- $name := include "ottla.name" . }}
 {{- if gt (int .Values.controllers) (int .Values.replicas) }}

@@ -8,11 +8,15 @@
 --set {{ if contains "/charts/" .Template.BasePath }}{{ .Chart.Name }}.{{ end }}upgrade.force=true
 {{- end -}}
 
-{{/* The prefix of all names. It leaves room for the suffixes of components, pods and revisions. */}}
+{{/* The prefix of all names. It leaves room for the suffixes of components, pods and revisions. Long names
+often differ only at their end, so a hash replaces that part. */}}
 {{- define "ottla.name" -}}
 {{- $chart := include "ottla.chart" . -}}
 {{- $default := ternary .Release.Name (printf "%s-%s" .Release.Name $chart) (contains $chart .Release.Name) -}}
-{{- $name := .Values.fullnameOverride | default $default | trunc 42 | trimSuffix "-" -}}
+{{- $name := .Values.fullnameOverride | default $default | trimSuffix "-" -}}
+{{- if gt (len $name) 42 -}}
+{{- $name = printf "%s-%s" (trunc 35 $name | trimSuffix "-") (sha256sum $name | trunc 6) -}}
+{{- end -}}
 {{- if not (regexMatch "^[a-z][-a-z0-9]*$" $name) -}}
 {{- fail (printf "%s cannot name a service: use a release name or fullnameOverride that starts with a letter, and has only a-z, 0-9 and hyphens" $name) -}}
 {{- end -}}

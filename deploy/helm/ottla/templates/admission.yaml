@@ -25,6 +25,7 @@ spec:
     - name: isGuarded
       expression: >-
         params.metadata.?annotations[?'ottla/guard-rollout'].orValue('') == 'true'
+        && !has(params.metadata.deletionTimestamp)
         && oldObject.metadata.?ownerReferences.orValue([]).exists(owner, owner.uid == params.metadata.uid)
         && int(oldObject.metadata.name.substring({{ add1 (len $name) }})) < params.spec.replicas
     - name: isReady
@@ -73,11 +74,15 @@ spec:
         resourceNames: [{{ $name }}]
         operations: [UPDATE]
   variables:
-    - {name: before, expression: "oldObject.spec.?replicas.orValue(0)"}
+    - {name: isScale, expression: "request.kind.kind == 'Scale'"}
+    # A stopped cluster still has as many brokers as the chart gave it. A Scale has no annotations.
+    - name: before
+      expression: >-
+        oldObject.spec.?replicas.orValue(0) > 0 ? int(oldObject.spec.replicas)
+        : int(oldObject.metadata.?annotations[?'ottla/replicas'].orValue('{{ .Values.replicas }}'))
     - {name: after, expression: "object.spec.?replicas.orValue(0)"}
     # 0 stops the whole cluster, which leaves no partition short of replicas.
     - {name: isLowered, expression: "0 < variables.after && variables.after < variables.before"}
-    - {name: isScale, expression: "request.kind.kind == 'Scale'"}
     - {name: confirmation, expression: "string(variables.after) + '-' + string(oldObject.metadata.generation)"}
     - name: ids
       expression: >-

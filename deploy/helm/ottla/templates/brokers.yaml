@@ -1,14 +1,20 @@
 {{- $name := include "ottla.name" . }}
+{{- include "ottla.checkName" . }}
 {{- include "ottla.checkControllers" . }}
+{{- include "ottla.checkFixedValues" . }}
 {{- include "ottla.checkReplicas" . }}
 {{- include "ottla.checkRollout" . }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   name: {{ $name }}
+  namespace: {{ $.Release.Namespace | quote }}
   labels: {{- include "ottla.labels" (list . "broker") | nindent 4 }}
   annotations:
     ottla/controllers: {{ .Values.controllers | quote }}
+    ottla/replicas: {{ .Values.replicas | quote }}
+    ottla/protocol: {{ include "ottla.protocol" . }}
+    ottla/persistence: {{ include "ottla.persistence" . | quote }}
     ottla/guard-rollout: {{ and .Values.upgrade.admissionPolicy (not .Values.upgrade.force) | quote }}
 spec:
   serviceName: {{ $name }}-headless
@@ -25,7 +31,9 @@ spec:
         checksum/pod: {{ include "ottla.broker.checksum" . }}
     spec: {{- include "ottla.broker.podSpec" . | nindent 6 }}
   volumeClaimTemplates:
-    - metadata:
+    - apiVersion: v1
+      kind: PersistentVolumeClaim
+      metadata:
         name: data
         # This outlasts `helm uninstall`. It is also immutable, which protects installations without Helm's `lookup`.
         annotations:
@@ -43,6 +51,7 @@ apiVersion: v1
 kind: Service
 metadata:
   name: {{ $name }}-headless
+  namespace: {{ $.Release.Namespace | quote }}
   labels: {{- include "ottla.labels" (list . "broker") | nindent 4 }}
 spec:
   clusterIP: None
@@ -59,6 +68,7 @@ apiVersion: v1
 kind: Service
 metadata:
   name: {{ $name }}
+  namespace: {{ $.Release.Namespace | quote }}
   labels: {{- include "ottla.labels" (list . "bootstrap") | nindent 4 }}
 spec:
   selector: {{- include "ottla.selector" (list . "broker") | nindent 4 }}

@@ -12,7 +12,7 @@
 {{- end }}
 {{- if not (or .Values.auth.existingSecret $secrets.auth) }}
 {{- if and (lookup "apps/v1" "StatefulSet" .Release.Namespace $name) (not .Values.upgrade.force) }}
-{{- fail (printf "the brokers exist, but the generated secret %s-auth does not. Restarted brokers could not log in to the others with new passwords: name their secret in auth.existingSecret. To replace the passwords, with downtime, add %s and then delete all pods" $name (include "ottla.forceOption" $)) }}
+{{- fail (printf "the brokers exist, but the generated secret %s-auth does not. Restarted brokers could not log in to the others with new passwords: restore it with `helm rollback`, or name their secret in auth.existingSecret. To replace the passwords, with downtime, add %s and then delete all pods" $name (include "ottla.forceOption" $)) }}
 {{- end }}
 {{- $passwords := dict }}
 {{- range list "admin" "node" "registry" "connect" }}
@@ -37,6 +37,7 @@ apiVersion: v1
 kind: ConfigMap
 metadata:
   name: {{ $name }}
+  namespace: {{ $.Release.Namespace | quote }}
   labels: {{- $labels | nindent 4 }}
 data:
   {{- range list "client" "admin" "broker" "registry" "connect" "console" }}
@@ -61,6 +62,7 @@ apiVersion: v1
 kind: Secret
 metadata:
   name: {{ $name }}-{{ $suffix }}
+  namespace: {{ $.Release.Namespace | quote }}
   labels: {{- $labels | nindent 4 }}
   annotations:
     helm.sh/resource-policy: keep

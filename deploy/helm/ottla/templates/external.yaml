@@ -16,6 +16,7 @@ apiVersion: v1
 kind: Service
 metadata:
   name: {{ $pod }}-external
+  namespace: {{ $.Release.Namespace | quote }}
   labels: {{- include "ottla.labels" (list $ "external") | nindent 4 }}
   {{- $dns := dict }}
   {{- if and $external.domain (ge . (len $external.hosts)) }}

@@ -12,6 +12,7 @@ apiVersion: v1
 kind: ServiceAccount
 metadata:
   name: {{ $name }}
+  namespace: {{ $.Release.Namespace | quote }}
   labels: {{- include "ottla.labels" (list $ $component) | nindent 4 }}
   {{- with ($own.serviceAccount).annotations }}
   annotations: {{- toYaml . | nindent 4 }}
@@ -22,6 +23,7 @@ apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   name: {{ $name }}
+  namespace: {{ $.Release.Namespace | quote }}
   labels: {{- include "ottla.labels" (list $ $component) | nindent 4 }}
 spec:
   serviceName: {{ $name }}
@@ -72,6 +74,7 @@ apiVersion: v1
 kind: Service
 metadata:
   name: {{ $name }}
+  namespace: {{ $.Release.Namespace | quote }}
   labels: {{- include "ottla.labels" (list $ $component) | nindent 4 }}
 spec:
   clusterIP: None
