@@ -166,3 +166,14 @@ def test_only_the_tag_of_the_current_version_passes_the_version_check(version: s
     assert done.returncode == status, done.stderr
     for file in ("pyproject.toml", "Cargo.toml", "Cargo.lock", "Chart.yaml", "CHANGELOG.md"):
         assert (file in done.stderr) == bool(status)
+
+
+def test_the_page_on_pypi_installs_from_pypi_and_has_no_relative_link(tmp_path: Path) -> None:
+    for name in ("README.md", "pyproject.toml"):
+        (tmp_path / name).write_text((ROOT / name).read_text())
+    variables = {"GITHUB_SERVER_URL": "https://example.org", "GITHUB_REPOSITORY": "a/b", "GITHUB_SHA": "c"}
+    subprocess.run(["sh", ROOT / ".github/pypi-metadata.sh"], cwd=tmp_path, env=os.environ | variables, check=True)
+    page, project = (tmp_path / "README.md").read_text(), tomllib.loads((tmp_path / "pyproject.toml").read_text())
+    assert "pip install 'ottla[dev,sql]'" in page
+    assert not re.search(r"pip install '?\.|not on a package index|\]\((?!https://|#)", page)
+    assert project["project"]["urls"]["Source"] == "https://example.org/a/b"
