@@ -123,7 +123,8 @@ def failover(bench: Bench) -> Sides:
 
 
 CASES: Final = (
-    Case(cluster_latency, KAFKA, clusters, warm_up_s=20),
-    Case(cluster_throughput, KAFKA, clusters, warm_up_s=20, rounds=3),
+    # On a small host, the compilers of three JVMs take the CPU from the load for minutes.
+    Case(cluster_latency, KAFKA, clusters, warm_up_s=180),
+    Case(cluster_throughput, KAFKA, clusters, warm_up_s=60),
     Case(failover, KAFKA, idle_clusters, rounds=3, is_cold=True),
 )
