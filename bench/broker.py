@@ -15,7 +15,7 @@ import confluent_kafka
 import msgspec
 
 from bench import records, wire
-from bench.harness import JARS, PATIENCE_S, Bench, Case, Figures, Metric, Sides, expect, percentile, wait
+from bench.harness import JARS, PATIENCE_S, WARM_UP_S, Bench, Case, Figures, Metric, Sides, expect, percentile, wait
 from bench.records import PARTITIONS, client_config, fresh
 from bench.servers import ApacheKafka, Ottla, Server
 from ottla._protocol.header import decode_response_frame
@@ -351,15 +351,15 @@ def metadata(bench: Bench) -> Sides:
 
 CASES: Final = (
     Case(startup, KAFKA, is_cold=True),
-    Case(large_records, KAFKA, brokers, warm_up_s=20),
-    Case(small_records, KAFKA, brokers, warm_up_s=5, rounds=3),
-    Case(tls, KAFKA, brokers, warm_up_s=10, rounds=3),
-    Case(latency, KAFKA, brokers, warm_up_s=10),
-    Case(small_producers, KAFKA, brokers, warm_up_s=5),
-    Case(commits, KAFKA, brokers, warm_up_s=15),
-    Case(lone_commits, KAFKA, brokers, warm_up_s=2),
-    Case(transactions, KAFKA, brokers, warm_up_s=20),
-    Case(heartbeats, KAFKA, brokers, warm_up_s=8),
-    Case(metadata, KAFKA, brokers, warm_up_s=4),
+    Case(large_records, KAFKA, brokers, warm_up_s=WARM_UP_S),
+    Case(small_records, KAFKA, brokers, warm_up_s=WARM_UP_S),
+    Case(tls, KAFKA, brokers, warm_up_s=WARM_UP_S),
+    Case(latency, KAFKA, brokers, warm_up_s=WARM_UP_S),
+    Case(small_producers, KAFKA, brokers, warm_up_s=WARM_UP_S),
+    Case(commits, KAFKA, brokers, warm_up_s=WARM_UP_S),
+    Case(lone_commits, KAFKA, brokers, warm_up_s=WARM_UP_S),
+    Case(transactions, KAFKA, brokers, warm_up_s=WARM_UP_S),
+    Case(heartbeats, KAFKA, brokers, warm_up_s=WARM_UP_S),
+    Case(metadata, KAFKA, brokers, warm_up_s=WARM_UP_S),
     Case(partitions, KAFKA, rounds=3, is_cold=True),
 )

@@ -15,7 +15,7 @@ from typing import Any, Final
 from bench import records
 from bench.broker import KAFKA, KINDS
 from bench.failover import PARTITIONS, PRODUCER, TOPIC, Load, wait_whole
-from bench.harness import Bench, Case, Figures, Metric, Sides, expect, percentile, wait
+from bench.harness import WARM_UP_S, Bench, Case, Figures, Metric, Sides, expect, percentile, wait
 from bench.records import client_config
 from bench.servers import Server
 from ottla.client import NewTopic
@@ -124,7 +124,7 @@ def failover(bench: Bench) -> Sides:
 
 CASES: Final = (
     # On a small host, the compilers of three JVMs take the CPU from the load for minutes.
-    Case(cluster_latency, KAFKA, clusters, warm_up_s=180),
-    Case(cluster_throughput, KAFKA, clusters, warm_up_s=60),
+    Case(cluster_latency, KAFKA, clusters, warm_up_s=3 * WARM_UP_S),
+    Case(cluster_throughput, KAFKA, clusters, warm_up_s=WARM_UP_S),
     Case(failover, KAFKA, idle_clusters, rounds=3, is_cold=True),
 )

@@ -13,7 +13,7 @@ import httpx
 
 from bench import records
 from bench.clients import connect, ottla_broker
-from bench.harness import JARS, PATIENCE_S, Bench, Case, Figures, Metric, Program, Sides, expect
+from bench.harness import JARS, PATIENCE_S, WARM_UP_S, Bench, Case, Figures, Metric, Program, Sides, expect
 from bench.servers import JAVA, OTTLA, free_port
 from ottla.client.sync import Producer
 
@@ -95,4 +95,4 @@ def connect_files(bench: Bench) -> Sides:
     return side(OTTLA, "connect", "worker"), side(*JAVA, *HEAP, "-cp", f"{JARS}/*", f"{PACKAGE}.cli.ConnectDistributed")
 
 
-CASES: Final = (Case(connect_files, "Kafka Connect", ottla_broker, warm_up_s=20, rounds=3),)
+CASES: Final = (Case(connect_files, "Kafka Connect", ottla_broker, warm_up_s=WARM_UP_S, rounds=3),)

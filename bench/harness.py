@@ -20,6 +20,8 @@ from bench.servers import Server, cpu_seconds, resident_mib
 ROOT: Final = Path(__file__).parents[1]
 JARS: Final = ROOT / ".tools/java/lib"
 PATIENCE_S: Final = 120.0
+WARM_UP_S: Final = 60.0
+"""How long a JVM runs a load before it is measured."""
 
 
 class Metric(NamedTuple):
@@ -106,8 +108,6 @@ class Case:
     """Starts the servers. Consecutive cases with the same fixture share them, so a JVM stays warm."""
     warm_up_s: float = 0.0
     """The peer repeats unmeasured rounds for at least this long."""
-    warm_up_rounds: int = 1
-    """And at least this many, where a cold JVM would spend all that time in the first."""
     rounds: int = 5
     is_cold: bool = False
     """Whether the rounds restart servers, which no warm-up would survive. Otherwise each side warms up."""
@@ -122,10 +122,10 @@ class Case:
         warm_up_s = 0.0
         if not self.is_cold:
             ours()
-            began_s, done = time.monotonic(), 0
-            while warm_up_s < self.warm_up_s * bench.scale or done < bench.scaled(self.warm_up_rounds):
+            began_s = time.monotonic()
+            while warm_up_s <= self.warm_up_s * bench.scale:
                 theirs()
-                warm_up_s, done = time.monotonic() - began_s, done + 1
+                warm_up_s = time.monotonic() - began_s
         rounds = [(ours(), theirs()) for _ in range(self.rounds if bench.scale >= 1 else 1)]
         rows = [
             Row(*metric, *([round(pair[side][metric], 4) for pair in rounds] for side in (0, 1)))

@@ -87,6 +87,7 @@ public class Application {
         settings.put("bootstrap.servers", arguments[1]);
         settings.put("state.dir", arguments[3]);
         settings.put("commit.interval.ms", 1000);
+        settings.put("processing.guarantee", load.endsWith("filter") ? "at_least_once" : "exactly_once_v2"); // Ottla's default
         settings.put("session.timeout.ms", 300_000); // it is paused while the others run
         settings.put("producer.batch.size", 256 * 1024); // Ottla's default; Kafka's 16 KiB would cost it more
         settings.put("default.key.serde", Serdes.StringSerde.class);

@@ -16,7 +16,7 @@ from typing import Final
 
 from bench import records
 from bench.clients import connect, ottla_broker
-from bench.harness import JARS, ROOT, Bench, Case, Figures, Metric, Sides, expect
+from bench.harness import JARS, ROOT, WARM_UP_S, Bench, Case, Figures, Metric, Sides, expect, wait
 from bench.servers import JAVA
 from bench.streams.orders import LargeOrder, Order
 from bench.tables import start_registry
@@ -78,6 +78,7 @@ def _compare(bench: Bench, load: str, peer: Sequence[object], count: int, cpu: M
             program.signal(signal.SIGSTOP)
             rounds += 1
             figures = {cpu: (program.cpu_seconds() - before_s) / len(pairs) * 1e6}
+            wait(lambda: result_total() >= rounds * total, "the markers of the last transaction")
             expect(result_total(), rounds * total, "the total of the results")
             return figures | ({memory: program.resident_mib()} if memory else {})
 
@@ -115,8 +116,8 @@ def streams_quix(bench: Bench) -> Sides:
 
 
 CASES: Final = (
-    Case(streams_filter, "Kafka Streams", ottla_broker, warm_up_s=12, warm_up_rounds=6),
-    Case(streams_sum, "Kafka Streams", ottla_broker, warm_up_s=12, warm_up_rounds=6, rounds=3),
-    Case(streams_count, "Kafka Streams", ottla_broker, warm_up_s=12, warm_up_rounds=6, rounds=3),
+    Case(streams_filter, "Kafka Streams", ottla_broker, warm_up_s=WARM_UP_S),
+    Case(streams_sum, "Kafka Streams", ottla_broker, warm_up_s=WARM_UP_S),
+    Case(streams_count, "Kafka Streams", ottla_broker, warm_up_s=WARM_UP_S),
     Case(streams_quix, "Quix Streams", ottla_broker, rounds=3),
 )

@@ -42,7 +42,6 @@ def run_ottla(load: str, servers: str, name: str, directory: str) -> None:
         "state.dir": directory,
         "commit.interval.ms": 1000,
         "session.timeout.ms": 300_000,  # it is paused while its peer runs
-        "processing.guarantee": "at_least_once",
     }
     if load.startswith("avro"):
         settings["schema.registry.url"] = os.environ["BENCH_REGISTRY"]
