@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from itertools import permutations
 
 import pytest
 
@@ -31,7 +32,8 @@ def test_the_event_the_job_and_the_query_print_what_is_shown(installed: Environm
         run = worker.partition("#")[0]
         until_done = "until [ $(grep -o receipt jobs | wc -l) = 2 ]; do kill -0 %1; sleep 0.2; done"
         output = installed.run(f"{export}\ntouch jobs\n{run} > jobs &\n{until_done}\nkill %1\nwait %1\ncat jobs")
-    assert sorted(output.split()) == sorted(receipts.split())  # the jobs run concurrently
+    # The jobs run concurrently, and `print` writes its line break separately.
+    assert output.replace("\n", "") in map("".join, permutations(receipts.splitlines()))
 
 
 @pytest.mark.lowest_on_each_python
