@@ -301,34 +301,34 @@ impl Storm {
     }
 
     fn receive(&mut self, client: usize) {
-        let requester = &mut self.clients[client];
-        for (correlation_id, body) in self.world.responses(requester.session_id) {
-            let (expected_id, requested) = requester.in_flight.pop_front().expect("a request is in flight");
+        let sender = &mut self.clients[client];
+        for (correlation_id, body) in self.world.responses(sender.session_id) {
+            let (expected_id, requested) = sender.in_flight.pop_front().expect("a request is in flight");
             assert_eq!(correlation_id, expected_id);
             match requested {
                 Requested::Produce(number) => match produce_result(&body) {
                     (0, offset) => {
-                        self.acknowledged.push((requester.topic, offset, value(client, number)));
-                        requester.unacknowledged.retain(|other| *other != number);
+                        self.acknowledged.push((sender.topic, offset, value(client, number)));
+                        sender.unacknowledged.retain(|other| *other != number);
                     }
-                    _ => requester.repeats = is_idempotent(client),
+                    _ => sender.repeats = is_idempotent(client),
                 },
                 Requested::Fetch => {
                     let fetched = fetch_result(&body);
                     for batch in &fetched.partitions[0].batches {
-                        assert_eq!(*batch, requester.position);
-                        requester.position += 1;
+                        assert_eq!(*batch, sender.position);
+                        sender.position += 1;
                     }
                 }
             }
         }
-        let session = self.world.plane.session(requester.session_id).expect("open");
+        let session = self.world.plane.session(sender.session_id).expect("open");
         if session.is_finished() {
-            let has_response = requester
+            let has_response = sender
                 .in_flight
                 .iter()
                 .all(|(_, requested)| *requested == Requested::Fetch);
-            assert!(has_response || session.close_reason().is_some(), "{requester:?}");
+            assert!(has_response || session.close_reason().is_some(), "{sender:?}");
             self.reconnect(client);
         }
         self.repeat(client);
