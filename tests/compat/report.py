@@ -94,6 +94,12 @@ def page() -> str:
         "\n".join(clients()),
         "The 4.4.0 Java clients open each connection with ApiVersions 5, which Ottla supports. Their console tools, "
         "share consumers and transactional producers work like those of 4.3.1.",
+        "### Flink and Spark",
+        "Flink's Kafka connector and Spark Structured Streaming run unmodified. After a restore from a checkpoint, "
+        'Flink\'s exactly-once sink may log that a commit failed and that this means "likely data loss". It does so '
+        "on Kafka 4 and on Ottla alike, although nothing is lost: Flink commits the checkpoint's transactions again, "
+        "including those that were already committed. Take the message seriously if the job was down for longer than "
+        "`transaction.timeout.ms`, because the coordinator then aborted its open transactions.",
         "## APIs",
         "The versions that ApiVersions advertises. An empty cell means that the API is not supported.",
         "\n".join(apis()),
@@ -108,6 +114,9 @@ def page() -> str:
         "In a cluster, `broker.heartbeat.interval.ms` is 500 (Kafka: 2000) and `broker.session.timeout.ms` is 2500 "
         "(Kafka: 9000), so that an unresponsive broker is replaced sooner. Ottla nodes and Kafka nodes cannot be "
         "mixed in one cluster, but a stopped cluster [can be swapped](migrate.md#replacing-a-kafka-cluster-in-place).",
+        "Producer ids begin at the Unix time in microseconds, also after a restart or a change of controller. So a "
+        "copy of a data directory [issues none twice](decisions/histories.md), and producers that move from another "
+        "cluster meet none of theirs. Kafka begins at 0, and continues with the next block of 1,000.",
         CLIENT_DEFAULTS,
         "## Responses that differ from Kafka",
         "`tests/golden` holds edge-case requests and Apache Kafka's responses to them (from 4.3.1, and from 4.4.0 "
@@ -119,17 +128,22 @@ def page() -> str:
         "deletes a topic and then lists it with auto-creation enabled therefore sees it again immediately. "
         "FindCoordinator waits until the coordinator's topic is available, whereas Kafka returns "
         "COORDINATOR_NOT_AVAILABLE while it creates the topic.",
+        "A request that names the same resource more than four times, to describe it or fetch its offset, is "
+        "rejected; [operations.md](operations.md) lists such limits.",
+        "ApiVersions also lists five APIs that Kafka lacks, with the keys 18000 to 18004. Only `ottla migrate` and "
+        "Ottla's tools [use them](decisions/mirroring.md).",
         "Three things differ in a cluster. Tombstones and transaction markers outlive `delete.retention.ms` until "
         "every replica has compacted past them. A replica on a full disk leaves the ISR while its broker keeps "
         "running. An unclean election of a partition whose logs are all lost fails with "
         "ELIGIBLE_LEADERS_NOT_AVAILABLE; `ottla topics accept-loss` uses the additional election type 100 for it.",
-        "Dead-letter topics for share groups (KIP-1191) need share.version 2, the default for new clusters. Enable it "
-        "on older clusters with `kafka-features upgrade --feature share.version=2`. Ottla is stricter than Kafka in "
-        "two ways. It rejects a dead-letter topic that cannot work: one that is missing while auto-creation is off, "
-        "lacks the required prefix, or is not enabled. And if a dead-letter record cannot be written, Ottla holds the "
-        "record and retries, whereas Kafka logs the failure and archives it. `ottla_share_held_records` counts the "
-        "held records. `share.partition.max.record.locks` limits the number of unfinished records, whereas Kafka "
-        "limits their distance.",
+        "Dead-letter topics for share groups (KIP-1191) need share.version 2, the default for new clusters. Enable "
+        "it on older clusters with `ottla cluster features --set share.version=2`. Ottla is stricter than Kafka in "
+        "three ways. Setting a group's dead-letter topic needs Write or Create on that topic. It rejects a "
+        "dead-letter topic that cannot work: one that is missing while auto-creation is off, lacks the required "
+        "prefix, or is not enabled. And if a dead-letter record cannot be written, Ottla holds the record and "
+        "retries, whereas Kafka logs the failure and archives it. `ottla_share_held_records` counts the held "
+        "records. `share.partition.max.record.locks` limits the number of unfinished records, whereas Kafka limits "
+        "their distance.",
     ]
     return "\n\n".join(parts) + "\n"
 
