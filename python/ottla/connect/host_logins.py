@@ -38,7 +38,7 @@ def s3_options(*, url: str | None, region: str | None, key_id: str | None, secre
     """Return obstore's options for a connector's `store.url`, `s3.region` and `aws.*`, or raise `ConfigError`.
 
     The host's role and `AWS_*` keys sign requests only to Amazon S3, or to the endpoint in the worker's environment.
-    Without keys of its own, a connector sends unsigned requests to any other.
+    A connector without keys sends unsigned requests to any other.
     """
     if bool(key_id) != bool(secret):
         name = "aws.secret.access.key" if key_id else "aws.access.key.id"
