@@ -27,6 +27,7 @@ def name(path: Path) -> str:
     [
         (r"\b(TO" + r"DO|FIX" + r"ME|XX" + r"X)\b", "do it or leave it, and say why in a sentence"),
         (r"except[^:\n]*:\s*(#[^\n]*)?\n\s*pass\b", "an error is handled or goes on; contextlib.suppress names it"),
+        (r"\bimportor" + r"skip\b", "declare the package in the group `test`, and see tests/kit/packages.py"),
     ],
 )
 def test_sources_contain_no_forbidden_pattern(pattern: str, reason: str) -> None:

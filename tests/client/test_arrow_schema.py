@@ -8,14 +8,12 @@ from datetime import UTC, datetime
 from typing import Any, TypedDict
 
 import msgspec
+import polars as pl
 import pydantic
 import pytest
 
 import ottla
 from ottla.client.sync import Producer
-
-pl = pytest.importorskip("polars")
-pytest.importorskip("pyarrow")
 
 
 class Place(TypedDict):

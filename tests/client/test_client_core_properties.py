@@ -5,7 +5,7 @@ from __future__ import annotations
 import struct
 from typing import Any
 
-import pytest
+import pyarrow as pa
 from hypothesis import given
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
@@ -209,7 +209,6 @@ def test_responses_survive_any_chunking(sizes: list[int], piece: int) -> None:
     st.integers(0, 9),
 )
 def test_arrow_columns_hold_what_was_written(rows: list[Any], cut: int) -> None:
-    pa = pytest.importorskip("pyarrow")
     before, after = FetchedRecords("t", 3, build_batch(rows), 0, []).take_slice(len(rows)).split(offset=cut)
     assert len(before) == min(cut, len(rows))
     batch = pa.record_batch(RecordSlice([before, *after.records()]))

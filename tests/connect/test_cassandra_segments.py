@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 
 from ottla.connect.runtime.source import Context
+from tests.kit.packages import import_where_declared
 from tests.systems.pipes import connector
 
 pytestmark = pytest.mark.filterwarnings("ignore::DeprecationWarning")
@@ -15,7 +16,7 @@ pytestmark = pytest.mark.filterwarnings("ignore::DeprecationWarning")
 @pytest.mark.parametrize("deletes", [True, False])
 def test_committed_segments_are_deleted(tmp_path: Path, deletes: bool) -> None:
     """A crash has interrupted the deletion of segment 1."""
-    pytest.importorskip("cassandra")
+    import_where_declared("cassandra")
     done = {"CommitLog-7-1.log", "CommitLog-7-2.log", "CommitLog-7-2_cdc.idx"}
     unread = {f"CommitLog-7-{number}{end}" for number in (3, 4) for end in (".log", "_cdc.idx")}
     for name in done | unread:

@@ -6,6 +6,7 @@ from ottla.connect import plugins
 from ottla.connect.connectors.sql_sink.config import UpsertConfig
 from ottla.connect.connectors.sql_sink.target import _settings
 from ottla.connect.settings import InvalidConfig, read_config, rejections
+from tests.kit.packages import import_where_declared
 
 
 def rejected(connector: str, name: str, text: str) -> list[str]:
@@ -33,7 +34,7 @@ def rejected(connector: str, name: str, text: str) -> list[str]:
 )
 def test_an_unknown_tls_setting_is_rejected(connector: str, name: str) -> None:
     if connector == "CassandraSource":
-        pytest.importorskip("cassandra")
+        import_where_declared("cassandra")
     assert rejected(connector, name, "true") == [name]
 
 

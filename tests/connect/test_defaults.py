@@ -13,6 +13,7 @@ from ottla.connect.api import INT32, STRING, SourceRecord
 from ottla.connect.runtime.parts import Parts, make_parts
 from ottla.connect.schema import DECIMAL, struct
 from ottla.connect.worker_config import Worker
+from tests.kit.packages import import_where_declared
 
 CAPTURE = {"database.hostname": "db", "database.user": "u", "database.dbname": "shop", "topic.prefix": "db"}
 DEBEZIUM = "io.debezium.connector.postgresql.PostgresConnector"
@@ -27,7 +28,7 @@ def test_a_truncation_reaches_the_topic() -> None:
     assert "t" not in parts("Postgres", CAPTURE).config.skipped_operations
     assert parts("Postgres", CAPTURE | OUTBOX).config.skipped_operations == ("t",)
     assert parts(DEBEZIUM, CAPTURE).config.skipped_operations == ("t",)
-    pytest.importorskip("cassandra")
+    import_where_declared("cassandra")
     assert parts("CassandraSource", {"topic.prefix": "db", "cdc.raw.directory": "/cdc"}).kind == "source"
 
 

@@ -115,7 +115,8 @@ def test_the_push_source_limits_the_records_of_a_request_and_of_all() -> None:
 
 
 def test_an_otlp_request_is_limited_by_what_it_expands_to() -> None:
-    logs = pytest.importorskip("opentelemetry.proto.collector.logs.v1.logs_service_pb2")
+    from opentelemetry.proto.collector.logs.v1 import logs_service_pb2 as logs
+
     from ottla.connect.connectors.otlp_source import OpenTelemetryConfig, OpenTelemetryTask
 
     def records(count: int, resource: str = "") -> list[Any]:

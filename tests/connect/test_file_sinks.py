@@ -13,6 +13,7 @@ from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
+import polars
 import pytest
 
 from ottla._schemas.cells import Budget
@@ -172,7 +173,6 @@ def test_files_agree_on_the_type_of_a_column_that_is_null_in_one(tmp_path: Path,
     files, rejected = written(tmp_path, records_of([{"a": None}, empty, full, empty]), format=suffix, flush_size=1)
     assert (rows_of(files)[1:], rejected) == ([{"n": 1}, full, empty], [])
     if suffix == "parquet":
-        polars = pytest.importorskip("polars")
         first, _, third, fourth = (polars.read_parquet(data).schema for _, data in sorted(files.items()))
         assert third == fourth
         assert polars.Null not in first.values()

@@ -13,6 +13,7 @@ from ottla.connect.api import ConnectError, RetriableError
 from ottla.connect.connectors.mysql.database import TIMEOUTS
 from ottla.connect.connectors.mysql.dump import Dump
 from ottla.connect.runtime.sink import Context
+from tests.kit.packages import import_where_declared
 from tests.systems.pipes import Source, connector
 from tests.systems.servers import free_port
 
@@ -20,7 +21,7 @@ from tests.systems.servers import free_port
 @pytest.mark.parametrize("name", ["MySql", "Postgres", "Oracle", "MongoDb", "CassandraSource"])
 def test_a_server_that_is_down_at_startup(name: str, tmp_path: Path) -> None:
     if name == "CassandraSource":
-        pytest.importorskip("cassandra")
+        import_where_declared("cassandra")
     port = free_port()
     sql = {"hostname": "127.0.0.1", "port": port, "user": "u", "password": "p", "dbname": "d"}
     settings: dict[str, dict[str, Any]] = {

@@ -7,7 +7,7 @@ import json
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
-import pytest
+import polars
 from avro.datafile import DataFileReader
 from avro.io import DatumReader
 
@@ -32,7 +32,7 @@ def rows_of(files: Mapping[str, bytes]) -> list[Any]:
     rows: list[Any] = []
     for path, data in sorted(files.items()):
         if path.endswith(".parquet"):
-            rows += pytest.importorskip("polars").read_parquet(data).to_dicts()
+            rows += polars.read_parquet(data).to_dicts()
         elif path.endswith(".avro"):
             rows += DataFileReader(io.BytesIO(data), DatumReader())
         else:

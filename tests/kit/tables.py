@@ -11,10 +11,6 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, NamedTuple
 
-import pytest
-
-pytest.importorskip("pyiceberg")
-
 import polars as pl
 from pyiceberg.table import StaticTable
 

@@ -9,10 +9,8 @@ from decimal import Decimal
 from functools import cache
 from typing import Any
 
-import pytest
-
-pytest.importorskip("pyarrow")
 import pyarrow as pa
+import pytest
 
 from ottla._schemas import batches, stored
 from ottla._schemas.arrow import array_of

@@ -78,8 +78,6 @@ def test_records_of_one_poll_keep_their_own_traces(
     spans: Spans, name: str, has_function: bool, cache_bytes: int
 ) -> None:
     """Without tracing, these take the native loops. The small cache flushes while another record is processed."""
-    if name == "map_batches":
-        pytest.importorskip("pyarrow")
     builder = StreamsBuilder()
     stream = TOPOLOGIES[name](builder.stream("in"))
     (stream.map_values(in_trace) if has_function else stream).to("out", value_serde=serdes.JSON)

@@ -7,6 +7,10 @@ from collections.abc import Iterator
 from datetime import UTC, datetime
 from pathlib import Path
 
+import duckdb
+import pandas as pd
+import polars as pl
+import pyarrow as pa
 import pytest
 
 import ottla
@@ -14,11 +18,6 @@ from ottla.client import RecordSlice, TopicPartition
 from ottla.client.sync import Consumer, Producer
 from ottla.errors import ErrorCode, KafkaError
 from ottla.testing.embedded import EmbeddedBroker
-
-duckdb = pytest.importorskip("duckdb")
-pd = pytest.importorskip("pandas")
-pl = pytest.importorskip("polars")
-pa = pytest.importorskip("pyarrow")
 
 START_MS = 1_700_000_000_000
 PRICES = pa.schema([("item", pa.string()), ("price", pa.float64())])

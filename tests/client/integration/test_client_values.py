@@ -10,6 +10,7 @@ from collections.abc import Iterator
 from itertools import islice
 from typing import Any
 
+import pyarrow as pa
 import pydantic
 import pytest
 
@@ -118,7 +119,6 @@ def test_bad_values_are_skipped(broker: Inspector, policy: str, kind: str) -> No
 
 
 def test_a_bad_value_drops_no_other_record_from_an_arrow_batch(broker: Inspector) -> None:
-    pa = pytest.importorskip("pyarrow")
     topic = topic_with(broker, b'{"n": 1}', b'{\n"n": 2}', b"", b'{"n": "text"}', b'{"n": 3}')
     with reading(broker, topic, on_decode_error="skip") as consumer:
         consumer.assign([TopicPartition(topic, 0)])

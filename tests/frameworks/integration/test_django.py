@@ -135,7 +135,6 @@ def admin(broker: EmbeddedBroker) -> Iterator[Admin]:
 def test_tasks_continue_the_trace_and_record_their_errors(
     project: Project, admin: Admin, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    pytest.importorskip("opentelemetry.sdk")
     from tests.kit.tracing import SETUP, written
 
     admin.queues.create(project.queue, max_attempts=2, backoff_ms=10)

@@ -8,8 +8,6 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, ClassVar
 
-import pytest
-
 from ottla.connect.api import Guarantee
 from ottla.testing.sinks import Item
 from tests.kit.rigs import Rig
@@ -125,13 +123,14 @@ class Iceberg(Rig):
         return own | login | {"commit.interval.ms": 20, "on.data.loss": "continue"} | self.more
 
     def read(self, topic: str) -> list[int]:
-        static = pytest.importorskip("pyiceberg.table").StaticTable
+        from pyiceberg.table import StaticTable
+
         login = {"s3.access-key-id": "minioadmin", "s3.secret-access-key": "minioadmin", "s3.region": "us-east-1"}
         # The hint is written last, so a killed task may leave it behind.
         versions = (self.server.directory / f"data/lake/{topic}/metadata").glob("v*.metadata.json")
         if not (names := sorted((file.name for file in versions), key=lambda name: (len(name), name))):
             return []
-        table = static.from_metadata(
+        table = StaticTable.from_metadata(
             f"s3://lake/{topic}/metadata/{names[-1]}", login | {"s3.endpoint": self.server.url}
         )
         return [row["n"] for row in table.scan().to_arrow().to_pylist()]

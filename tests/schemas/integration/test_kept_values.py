@@ -12,14 +12,10 @@ from uuid import UUID
 
 import fastavro
 import httpx
+import pyarrow as pa
 import pydantic
 import pytest
 import trio
-
-pytest.importorskip("duckdb")
-pytest.importorskip("pyiceberg")
-
-import pyarrow as pa
 from google.protobuf import message_factory
 
 from ottla import scan as scan_topic

@@ -15,7 +15,6 @@ import pytest
 from ottla.testing.embedded import EmbeddedBroker
 from tests.kit.operating import OTTLA
 
-pytest.importorskip("duckdb")
 PAGES = "".join((Path(__file__).parents[3] / "docs" / name).read_text() for name in ("schemas.md", "sql.md"))
 EXAMPLES = re.findall(r"(?s)```python\n(.*?)```", PAGES)
 

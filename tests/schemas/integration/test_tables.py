@@ -23,11 +23,9 @@ from ottla.client.sync import Producer
 from ottla.connect import schema as connect
 from ottla.connect.convert.json import JsonConfig, JsonConverter
 from ottla.connect.schema_converters import AvroConverter, JsonSchemaConfig, JsonSchemaConverter, ProtobufConverter
-from ottla.testing.embedded import EmbeddedBroker
-
-pytest.importorskip("duckdb")
 from ottla.offline.decoded import BadRecords
 from ottla.offline.sql import QueryError, Session
+from ottla.testing.embedded import EmbeddedBroker
 from tests.kit.thresholds import Limits
 
 

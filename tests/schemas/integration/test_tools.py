@@ -11,6 +11,7 @@ from pathlib import Path
 
 import httpx
 import pytest
+from pyarrow import parquet
 
 from ottla.client.sync import Producer
 from ottla.testing.embedded import EmbeddedBroker
@@ -52,7 +53,6 @@ def test_consume_prints_json_up_to_a_bad_record(broker: EmbeddedBroker) -> None:
 
 @pytest.mark.slow
 def test_sql_writes_parquet_only_if_it_succeeds(broker: EmbeddedBroker, tmp_path: Path) -> None:
-    parquet = pytest.importorskip("pyarrow.parquet")
     query = "select country, sum(amount) as total from orders group by 1 order by 1"
     failed = ottla(broker, "sql", query, "-o", str(tmp_path / "out.parquet"))
     assert (failed.returncode, "orders-0 at offset 3" in failed.stderr, list(tmp_path.iterdir())) == (1, True, [])
@@ -113,7 +113,6 @@ def query(console: httpx.Client, sql: str, **more: str) -> str:
 
 
 def test_the_sql_page(console: httpx.Client) -> None:
-    pytest.importorskip("duckdb")
     assert "9.75" not in console.get("/sql", params={"query": "select 9.5 + 0.25"}).text, "a link runs nothing"
     total = "select sum(amount) from orders"
     page = wait_until(lambda: "time limit" not in (got := query(console, total, skip="on")) and got, timeout_s=300)
@@ -122,7 +121,6 @@ def test_the_sql_page(console: httpx.Client) -> None:
 
 
 def test_the_sql_page_has_limits(broker: EmbeddedBroker, tmp_path: Path) -> None:
-    pytest.importorskip("duckdb")
     (config := tmp_path / "console.properties").write_text(f"sql.timeout.ms=1500\nsql.memory.bytes={256 << 20}")
     with serving("console", "-b", broker.bootstrap_servers, "--read-only", "--config", str(config)) as url:
         with httpx.Client(base_url=url, timeout=120) as client:

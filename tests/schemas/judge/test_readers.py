@@ -22,8 +22,10 @@ from typing import Any
 import httpx
 import pytest
 
-pytest.importorskip("confluent_kafka.schema_registry.protobuf")
-pytest.importorskip("pyiceberg")
+from tests.kit.packages import import_where_declared
+
+# ruff: noqa: E402
+import_where_declared("confluent_kafka")  # before `writers`, which imports it
 
 from pyarrow import parquet
 

@@ -12,8 +12,6 @@ from tests.streams.judge.cases import draw
 from tests.streams.judge.engine import verdict
 from tests.streams.judge.processes import verdicts
 
-pytest.importorskip("duckdb")
-
 
 def check(seeds: range, directory: Path) -> None:
     for case in map(draw, seeds):

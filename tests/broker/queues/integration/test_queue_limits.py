@@ -15,6 +15,7 @@ from ottla.errors import ErrorCode, KafkaError
 from ottla.testing.embedded_broker import EmbeddedBroker
 from ottla.testing.inspector import Inspector
 from tests.kit.buckets import DISKLESS, TIERED, bucket_settings
+from tests.kit.packages import import_where_declared
 from tests.kit.queues import HOUR_MS, alter, finish, log_start, values
 from tests.kit.waiting import wait_until
 
@@ -134,7 +135,7 @@ def test_delayed_jobs_count_and_are_released_into_a_full_queue(broker: EmbeddedB
 
 
 def test_librdkafka_is_rejected_at_once(broker: EmbeddedBroker) -> None:
-    confluent_kafka = pytest.importorskip("confluent_kafka")
+    confluent_kafka = import_where_declared("confluent_kafka")
     broker.admin.queues.create("theirs", max_bytes=1500)
     producer = confluent_kafka.Producer({"bootstrap.servers": broker.bootstrap_servers, "enable.idempotence": True})
     codes: list[int] = []

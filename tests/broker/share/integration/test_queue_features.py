@@ -7,7 +7,6 @@ from collections.abc import Iterator
 from contextlib import closing
 from typing import Any
 
-import confluent_kafka
 import pytest
 
 from ottla._common.queues import COPIED_HEADERS, QUEUE_GROUP
@@ -18,6 +17,7 @@ from ottla._protocol.versions import ApiKey
 from ottla.errors import ErrorCode
 from ottla.testing.broker import BrokerProcess
 from tests.kit.operating import metrics_page
+from tests.kit.packages import import_where_declared
 from tests.kit.sharer import ACCEPT, REJECT, RELEASE, Sharer, configure, deliveries
 from tests.kit.waiting import wait_until
 from tests.kit.wire import Wire
@@ -56,6 +56,7 @@ def test_a_waiting_fetch_gets_a_released_record_when_its_backoff_ends(broker: Br
 
 
 def test_librdkafka_gets_the_backoff(broker: BrokerProcess, wire: Wire) -> None:
+    confluent_kafka = import_where_declared("confluent_kafka")
     create(wire, "rdkafka", ottla_share_retry_backoff_ms="300", ottla_share_assign_all_partitions="true")
     wire.produce("rdkafka", b"job")
     settings = {"bootstrap.servers": broker.bootstrap_servers, "share.acknowledgement.mode": "explicit"}
