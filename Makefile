@@ -3,7 +3,7 @@
 #   make run          build Ottla and show the demo
 #   make quick        lints and unit tests, in a minute
 #   make test         the Rust and Python tests, and SEEDS simulated clusters
-#   make test SLOW=1  also the slow tests and those that measure latency, as in CI
+#   make test-slow    the slow tests and those that measure latency; `make test SLOW=1` runs both targets' tests
 #   make simulation   200 simulated clusters, and planted bugs that they must find
 #   make check        formatters, types, lints, spelling and dependencies
 #   make docs         the documentation site and its examples; `make test-site` checks its search in a browser
@@ -61,9 +61,10 @@ FIRST_SEED := $(or $(SOAK_SEED),0)
 
 SOAK_PARTS := soak-rust soak-simulation soak-broker soak-python soak-compat soak-systems soak-shop soak-wheel soak-platforms
 
-.PHONY: run quick test announce-test test-rust test-simulation simulation test-python check wheel check-wheel test-wheel compat compat-tools \
+.PHONY: run quick test announce-test test-rust test-simulation simulation test-python test-slow test-rust-slow \
+  test-python-slow check wheel check-wheel test-wheel compat compat-tools \
   connect connect-light connect-tools connect-demo object-storage-demo bench bench-tools profile soak test-portable test-upgrade test-deploy fuzz docs test-site \
-  release-wheels release-sdist test-arm test-arm-rust test-arm-wheel compile-macos coverage hooks fmt clean $(SOAK_PARTS)
+  release-wheels release-sdist test-arm test-arm-rust test-arm-wheel compile-macos coverage hooks fmt clean clean-installed $(SOAK_PARTS)
 
 run: $(NATIVE)
 	@$(BIN)/ottla demo --logs-dir examples
@@ -101,11 +102,13 @@ simulation: $(NATIVE) $(TEST_DEPS)
 
 # PYTEST_ARGS may select tests of one kind only: pytest then exits with 5 (no tests) for the other.
 MAY_BE_NONE := $(if $(PYTEST_ARGS),|| [ $$? -eq 5 ])
-ORDINARY := not soak and not seeds and not check$(if $(SLOW),, and not slow)
+SHORT := not soak and not seeds and not check
+ORDINARY := $(SHORT)$(if $(SLOW),, and not slow)
 OURS := --ignore tests/compat --ignore tests/docs --ignore tests/systems --ignore tests/wheel
 SLOWEST := --durations 15 --durations-min 1
 # A test that hangs prints the stacks of its threads and ends its process, and the summary names it.
 HANGS := -o faulthandler_timeout=600 -o faulthandler_exit_on_timeout=true --max-worker-restart 0
+TEST_ALONE := $(BIN)/python -m pytest -m "alone and not soak" $(OURS) $(SLOWEST) $(HANGS) $(PYTEST_ARGS) $(MAY_BE_NONE)
 
 # Without cached bytecode, all workers would compile every module at the same time.
 .venv/.bytecode: $(TEST_DEPS) | $(NATIVE)
@@ -115,7 +118,20 @@ HANGS := -o faulthandler_timeout=600 -o faulthandler_exit_on_timeout=true --max-
 test-python: $(NATIVE) .venv/.bytecode
 	$(BIN)/python -m pytest -m "$(ORDINARY) and not alone" $(OURS) --numprocesses $(TEST_WORKERS) \
 	  $(SLOWEST) $(HANGS) $(PYTEST_ARGS) $(MAY_BE_NONE)
-	$(if $(SLOW),$(BIN)/python -m pytest -m "alone and not soak" $(OURS) $(SLOWEST) $(HANGS) $(PYTEST_ARGS) $(MAY_BE_NONE))
+	$(if $(SLOW),$(TEST_ALONE))
+
+# What `make test` leaves out. The tests that measure latency come last, when nothing else runs.
+test-slow: $(NATIVE) .venv/.bytecode
+	@$(MAKE) --no-print-directory --jobs=2 test-rust-slow test-python-slow
+	$(TEST_ALONE)
+
+test-rust-slow:
+	MAKEFLAGS= $(CARGO_TEST) --test storage recovery_crashes
+	MAKEFLAGS= OTTLA_SIM_FIRST_SEED=10 OTTLA_SIM_RUNS=10 $(CARGO_TEST) --test replication_sim --test quorum_sim
+
+test-python-slow: $(NATIVE) .venv/.bytecode
+	$(BIN)/python -m pytest -m "slow and $(SHORT) and not alone" $(OURS) --numprocesses $(TEST_WORKERS) \
+	  $(SLOWEST) $(HANGS) $(PYTEST_ARGS) $(MAY_BE_NONE)
 
 # The one wheel is built from the source distribution, so both are checked. It shares compiled dependencies with .venv.
 DIST := target/dist
@@ -377,8 +393,12 @@ fmt: $(CHECK_DEPS)
 	$(BIN)/ruff check --fix .
 	cargo fmt
 
-clean:
-	rm -rf .venv .tools target python/ottla/_native*.so
+clean: clean-installed
+	rm -rf target
+
+# Everything that a target installs or skips next time. Only the compiler's cache stays.
+clean-installed:
+	rm -rf .venv .tools .hypothesis $(DIST) python/ottla/_native*.so
 
 $(BIN)/python:
 	$(CHECK_TOOLS)

@@ -25,7 +25,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        target: [simulation, check, test, docs, check-wheel, test-wheel, compat, connect-light]
+        target: [run, test, simulation, check, test-slow, docs, check-wheel, test-wheel, compat, connect-light]
     steps:
       - uses: actions/checkout@v6
       - uses: ./.github/actions/setup

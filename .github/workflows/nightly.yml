@@ -72,6 +72,23 @@ jobs:
           path: failure.tar.gz
           retention-days: 14
 
+  # CI runs these as root in a container, and on one Python. The runner's own user is not root.
+  readme:
+    name: The README's commands on Python ${{ matrix.python }}
+    runs-on: ubuntu-24.04
+    timeout-minutes: 60
+    strategy:
+      fail-fast: false
+      matrix:
+        python: ["3.11", "3.15"]
+    steps:
+      - uses: actions/checkout@v6
+      - uses: actions/setup-python@v6
+        with:
+          python-version: ${{ matrix.python }}
+      - run: make run
+      - run: make test
+
   # Otherwise only a release would build the wheels for every platform.
   wheels:
     uses: ./.github/workflows/wheels.yml

@@ -8,6 +8,7 @@ import itertools
 import os
 import re
 import shlex
+import shutil
 import subprocess
 import tomllib
 from collections.abc import Iterator
@@ -95,6 +96,31 @@ def test_github_runs_every_step_of_the_script_and_nothing_else() -> None:
     assert [step for step in job["steps"] if "run" in step] == [{"run": ".ci/run ${{ matrix.target }}"}]
     assert not {"env", "if", "continue-on-error"} & {*job, *workflow("ci")}
     assert {name: words[0] for name, words in ci_steps().items()} == {name: name for name in listed.split()}
+
+
+def run_script(clone: Path, *steps: str) -> list[str]:
+    """Run `.ci/run` with tools that only record their arguments, and return those calls."""
+    shutil.copytree(ROOT / ".ci", clone / ".ci")
+    tools, calls = clone / "tools", clone / "calls"
+    tools.mkdir()
+    for name in ("make", "apt-get", "cargo", "python3.11"):
+        (tools / name).write_text(f'#!/bin/sh\necho {name} "$@" $PYTEST_ADDOPTS >> {calls}\n')
+        (tools / name).chmod(0o755)
+    variables = {"PATH": f"{tools}:{os.environ['PATH']}", "HOME": str(clone)}
+    subprocess.run([clone / ".ci/run", *steps], env=variables, capture_output=True, check=True)
+    return [call for call in calls.read_text().splitlines() if call.startswith(("make", "apt-get"))]
+
+
+@pytest.mark.parametrize("steps", [(), ("check", "test", "run")], ids=["all steps", "in another order"])
+def test_ci_starts_from_nothing_with_the_commands_of_the_readme(tmp_path: Path, steps: tuple[str, ...]) -> None:
+    readme = re.findall(r"^(make \w+) +#", (ROOT / "README.md").read_text(), re.MULTILINE)
+    assert readme == ["make run", "make test"]
+    assert run_script(tmp_path, *steps)[:3] == ["make clean-installed", *readme]
+
+
+def test_the_commands_of_the_readme_install_only_the_group_test() -> None:
+    installed = re.findall(r"--group (\w+)", "\n".join(commands("--always-make", "run", "test")))
+    assert set(installed) == {"test"}
 
 
 def test_every_job_that_runs_tests_has_the_same_container() -> None:
