@@ -291,16 +291,16 @@ connect-demo: $(NATIVE) $(TEST_DEPS)
 object-storage-demo: $(NATIVE)
 	$(BIN)/python examples/object_storage.py
 
-# The wheel and the peers have their own environments, so that .venv stays as it is.
+# The wheel and the peers have their own environments, so that .venv stays as it is. `bench` adds one for each extra.
 BENCH_WHEEL ?=
+MEASURED_WHEEL := $(or $(BENCH_WHEEL),$(DIST)/release/*.whl)
 QUIX_VERSION := 3.28.1
 
 bench: bench-tools
 	$(if $(BENCH_WHEEL),,$(MAKE) --no-print-directory PROFILE=release wheel)
-	@$(BIN)/uv venv --quiet --clear --python $(BIN)/python .tools/bench
-	$(STEP) "Installing the wheel and its peers" $(INSTALL) .tools/bench --compile-bytecode --group bench \
-	  "$$(ls $(or $(BENCH_WHEEL),$(DIST)/release/*.whl))[celery,connect,iceberg,registry,sql]"
-	.tools/bench/bin/python -m bench $(BENCH_ARGS)
+	@$(BIN)/uv venv --quiet --clear --python $(BIN)/python .tools/bench/base
+	$(STEP) "Installing the wheel and its peers" $(INSTALL) .tools/bench/base --compile-bytecode --group bench $(MEASURED_WHEEL)
+	.tools/bench/base/bin/python -m bench --wheel $(MEASURED_WHEEL) $(BENCH_ARGS)
 
 bench-tools: .tools/bench-quix/.done-$(QUIX_VERSION)
 	@test -e .tools/java/.done || $(MAKE) --no-print-directory compat-tools

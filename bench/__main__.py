@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import argparse
 import hashlib
+import itertools
 import os
 import platform
 import re
@@ -11,28 +12,25 @@ import resource
 import signal
 import subprocess
 import sys
-import time
-import traceback
 from collections.abc import Iterator, Sequence
-from contextlib import ExitStack, contextmanager
 from datetime import UTC, datetime
-from importlib.metadata import version
 from pathlib import Path
 from typing import Final
 
+import msgspec
 import psutil
 
 import ottla
-from bench import broker, clients, cluster, connect, jobs, results, streams, tables
-from bench.harness import JARS, ROOT, Bench, Case
+from bench import results, streams
+from bench.environments import REGISTRY, Environment
+from bench.harness import JARS, ROOT, Case
+from bench.measure import CASES
 from bench.results import Measurement, Run, Setup
 from ottla._native import build_info
 
-CASES: Final = {
-    case.name: case for part in (broker, cluster, clients, jobs, streams, connect, tables) for case in part.CASES
-}
-CASE_SECONDS_MAX: Final = 360
 PACKAGE: Final = Path(ottla.__file__).parent
+PEER_PACKAGES: Final = {"confluent-kafka": None, "celery": "celery", "duckdb": "sql", "pyarrow": "iceberg"}
+"""The peers that are Python packages, each with the extra in whose environment it runs."""
 SMOKE_DATA: Final = ROOT / "bench/results/performance.json"
 
 
@@ -56,7 +54,7 @@ def _setup(scale: float) -> Setup:
         "Redis": _output("redis-server", "--version").split("v=")[1].split()[0],
         "Quix Streams": _output(streams.QUIX_PYTHON, "-c", quix),
     }
-    versions |= {name: version(name) for name in ("confluent-kafka", "celery", "duckdb", "pyarrow")}
+    versions |= {package: Environment(extra).version_of(package) for package, extra in PEER_PACKAGES.items()}
     build = build_info()
     return Setup(f"{build['version']} ({build['profile']} build)", digest.hexdigest(), host, versions, scale)
 
@@ -71,40 +69,36 @@ def _files_that_differ(commit: str) -> list[str]:
     return sorted({name for name, _ in committed ^ installed})
 
 
-@contextmanager
-def _time_limit() -> Iterator[None]:
-    def expire(*_: object) -> None:
-        raise RuntimeError(f"the case took more than {CASE_SECONDS_MAX} s")
-
-    signal.signal(signal.SIGALRM, expire)
-    signal.alarm(CASE_SECONDS_MAX)
-    try:
-        yield
-    finally:
-        signal.alarm(0)
+def _measure(cases: Sequence[Case], scale: float) -> Iterator[tuple[Case, Measurement | None]]:
+    """Run the cases in order, each in its environment. A failed case yields `None`."""
+    # Consecutive cases share a process if they can, and with it their warm servers.
+    for environment, group in itertools.groupby(cases, lambda case: case.environment):
+        yield from _measure_in(environment, list(group), scale)
 
 
-def measure(cases: Sequence[Case], scale: float) -> Iterator[tuple[Case, Measurement | None]]:
-    """Run the cases in order. A failed case yields `None`, and the next one gets new servers."""
-    with ExitStack() as shared:
-        fixture, servers = None, ()
-        for case in cases:
-            began_s, found = time.monotonic(), None
-            try:
-                with _time_limit():
-                    if case.fixture is not fixture:
-                        shared.close()
-                        servers = case.fixture(shared.enter_context(Bench(scale))) if case.fixture else ()
-                        fixture = case.fixture
-                    with Bench(scale, servers) as bench:
-                        found = case.measure(bench)
-            except Exception:
-                traceback.print_exc()
-                shared.close()
-                fixture, servers = None, ()
-            outcome = "done" if found else "FAILED"
-            print(f"{case.name}: {outcome} after {time.monotonic() - began_s:.0f} s", file=sys.stderr, flush=True)
-            yield case, found
+def _measure_in(environment: Environment, cases: list[Case], scale: float) -> Iterator[tuple[Case, Measurement | None]]:
+    reading, writing = os.pipe()
+    command = [environment.python, "-m", "bench.measure", f"--scale={scale}", f"--pipe={writing}"]
+    command += [case.name for case in cases]
+    # In its own session, the process gets one signal for a Ctrl-C. A second one would interrupt its cleanup.
+    process = subprocess.Popen(command, cwd=ROOT, pass_fds=[writing], start_new_session=True)
+    os.close(writing)
+    with process, open(reading, "rb") as pipe:
+        try:
+            for case in cases:
+                line = pipe.readline() or b"null"  # the pipe ends early if the process has crashed
+                yield case, msgspec.json.decode(line, type=Measurement | None)
+        except BaseException:
+            process.terminate()
+            process.wait()
+            raise
+
+
+def _install_extras(wheel: Path) -> None:
+    """Install every environment but the one without an extra, in which this process runs."""
+    environments = {REGISTRY, *(case.environment for case in CASES.values())} - {Environment()}
+    for environment in environments:
+        environment.install(wheel.absolute())
 
 
 def _render() -> None:
@@ -137,11 +131,14 @@ def main() -> int:
     parser.add_argument("--commit", default="HEAD", help="the commit from which the installed wheel was built")
     parser.add_argument("--draft", action="store_true", help="accept any build, and write only to bench/results")
     parser.add_argument("--scale", type=float, default=1.0, help="a draft with smaller loads and one round: try 0.02")
-    parser.add_argument("--render", action="store_true", help="only rewrite the tables from the data file")
+    action = parser.add_mutually_exclusive_group(required=True)
+    action.add_argument("--wheel", type=Path, help="the wheel that is installed here; `make bench` passes it")
+    action.add_argument("--render", action="store_true", help="only rewrite the tables from the data file")
     options = parser.parse_args()
     if options.render:
         _render()
         return 0
+    _install_extras(options.wheel)
     is_published = options.scale == 1 and not options.draft
     data = ROOT / results.DATA if is_published else SMOKE_DATA
     run = _start_run(options, data, is_published=is_published)
@@ -152,7 +149,7 @@ def main() -> int:
     resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # the servers exit with this process
     chosen = [case for name, case in CASES.items() if name in (options.only or CASES)]
-    for case, found in measure(chosen, options.scale):
+    for case, found in _measure(chosen, options.scale):
         run.cases[case.name] = found
         results.write(run, data)
         if is_published:

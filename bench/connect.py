@@ -95,4 +95,4 @@ def connect_files(bench: Bench) -> Sides:
     return side(OTTLA, "connect", "worker"), side(*JAVA, *HEAP, "-cp", f"{JARS}/*", f"{PACKAGE}.cli.ConnectDistributed")
 
 
-CASES: Final = (Case(connect_files, "Kafka Connect", ottla_broker, warm_up_s=WARM_UP_S, rounds=3),)
+CASES: Final = (Case(connect_files, "Kafka Connect", ottla_broker, warm_up_s=WARM_UP_S, rounds=3, extra="connect"),)

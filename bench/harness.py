@@ -14,10 +14,10 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from bench.environments import ROOT, Environment
 from bench.results import Measurement, Row
 from bench.servers import Server, cpu_seconds, resident_mib
 
-ROOT: Final = Path(__file__).parents[1]
 JARS: Final = ROOT / ".tools/java/lib"
 PATIENCE_S: Final = 120.0
 WARM_UP_S: Final = 60.0
@@ -111,6 +111,12 @@ class Case:
     rounds: int = 5
     is_cold: bool = False
     """Whether the rounds restart servers, which no warm-up would survive. Otherwise each side warms up."""
+    extra: str | None = None
+    """The extra that the docs name for what is measured. The case runs without any other."""
+
+    @property
+    def environment(self) -> Environment:
+        return Environment(self.extra)
 
     @property
     def name(self) -> str:

@@ -11,7 +11,6 @@ from dataclasses import asdict
 from pathlib import Path
 from typing import Final
 
-import celery
 import redis
 
 from bench.harness import Bench, Case, Figures, Metric, Program, Sides, expect, wait
@@ -93,9 +92,11 @@ def jobs(bench: Bench) -> Sides:
 
 
 def celery_tasks(bench: Bench) -> Sides:
+    import celery
+
     def side(server: Server) -> Callable[[], Figures]:
         url, done = f"{server.name.lower()}://{server.bootstrap}", _done_file(bench)
-        command = (sys.executable, "-m", "celery", "-q", "-A", "bench.workers", "-b", url, "worker", "-c", 2)
+        command = (sys.executable, "-m", "celery", "-q", "-A", "bench.celery_app", "-b", url, "worker", "-c", 2)
         worker = bench.spawn(*command, DONE=str(done))
         app = bench.enter_context(celery.Celery(broker=url, set_as_current=False))
         what = "Celery, empty tasks with `acks_late`"
@@ -104,4 +105,7 @@ def celery_tasks(bench: Bench) -> Sides:
     return [side(server) for (server,) in bench.servers]
 
 
-CASES: Final = (Case(jobs, "Redis Streams", ottla_and_redis), Case(celery_tasks, "Redis", ottla_and_redis))
+CASES: Final = (
+    Case(jobs, "Redis Streams", ottla_and_redis),
+    Case(celery_tasks, "Redis", ottla_and_redis, extra="celery"),
+)

@@ -19,8 +19,8 @@ import msgspec
 
 from bench import records
 from bench.clients import connect, ottla_broker
+from bench.environments import REGISTRY
 from bench.harness import Bench, Case, Figures, Metric, Sides, expect
-from bench.servers import OTTLA
 from ottla.client import serializers
 from ottla.client.sync import Producer
 
@@ -40,7 +40,7 @@ class Order(msgspec.Struct):
 
 def start_registry(bench: Bench) -> str:
     """Start a schema registry on the broker of `ottla_broker`, and return its URL."""
-    registry = bench.spawn(OTTLA, "registry", "--port", 0, "-b", bench.servers[0][0].bootstrap)
+    registry = bench.spawn(REGISTRY.ottla, "registry", "--port", 0, "-b", bench.servers[0][0].bootstrap)
     find_url = partial(re.search, r"http://[\w.]+:\d+")
     registry.wait_for(lambda: find_url(registry.log.read_text()), "the registry")
     return find_url(registry.log.read_text())[0]
@@ -127,4 +127,4 @@ def tables(bench: Bench) -> Sides:
     return [partial(_timed, what, count, side) for side in (ours, theirs)]
 
 
-CASES: Final = (Case(sql, "DuckDB", ottla_broker), Case(tables, "pyarrow", ottla_broker))
+CASES: Final = (Case(sql, "DuckDB", ottla_broker, extra="sql"), Case(tables, "pyarrow", ottla_broker, extra="iceberg"))

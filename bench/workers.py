@@ -1,7 +1,6 @@
 """The workers of `bench.jobs`. Each completed job appends one byte to the file `$DONE`.
 
 `python -m bench.workers ottla|redis PORT QUEUE` takes one job at a time.
-`celery -A bench.workers` runs the task `empty`.
 """
 
 from __future__ import annotations
@@ -12,25 +11,16 @@ import sys
 from dataclasses import dataclass
 from typing import Any
 
-import celery
 import redis
 
 from ottla.client import Topic
 from ottla.client.sync import ShareConsumer
-
-app = celery.Celery()
-app.conf.task_acks_late = True
 
 
 @dataclass
 class Email:
     to: str
     template: str
-
-
-@app.task(name="empty")
-def empty() -> None:
-    complete(None)
 
 
 def complete(_: object) -> None:

@@ -116,8 +116,8 @@ def streams_quix(bench: Bench) -> Sides:
 
 
 CASES: Final = (
-    Case(streams_filter, "Kafka Streams", ottla_broker, warm_up_s=WARM_UP_S),
-    Case(streams_sum, "Kafka Streams", ottla_broker, warm_up_s=WARM_UP_S),
+    Case(streams_filter, "Kafka Streams", ottla_broker, warm_up_s=WARM_UP_S, extra="avro"),
+    Case(streams_sum, "Kafka Streams", ottla_broker, warm_up_s=WARM_UP_S, extra="avro"),
     Case(streams_count, "Kafka Streams", ottla_broker, warm_up_s=WARM_UP_S),
     Case(streams_quix, "Quix Streams", ottla_broker, rounds=3),
 )
