@@ -56,6 +56,15 @@ def explained() -> Iterator[None]:
         raise kind(f"Cassandra (cassandra.host, cassandra.port): {error}") from error
 
 
+def _is_not_a_failed_connection(record: logging.LogRecord) -> bool:
+    """Reject the driver's tracebacks of a failed connection, which `ServerDown` reports in one sentence."""
+    error = record.exc_info[1] if record.exc_info else None
+    return not isinstance(error, OSError | NoHostAvailable)
+
+
+logging.getLogger("cassandra.cluster").addFilter(_is_not_a_failed_connection)
+
+
 class Node:
     def __init__(self, config: CassandraConfig, resources: ExitStack) -> None:
         """Connect to the node.
