@@ -29,6 +29,12 @@ class Variant:
     python: Path
     resolution: str
 
+    @property
+    def version(self) -> tuple[int, ...]:
+        """The major and minor version of the interpreter."""
+        output = subprocess.check_output([self.python, "-c", "import sys; print(*sys.version_info[:2])"])
+        return tuple(map(int, output.split()))
+
     def __str__(self) -> str:
         return f"{self.python.parents[1].name.removeprefix('python-')},{self.resolution.partition('-')[0]}"
 
