@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+import shlex
 from difflib import get_close_matches
 from typing import Final
 
-from ottla._auth.acl import CLUSTER_NAME, WILDCARD, Acl, Operation, PatternType, ResourceType
+from ottla._auth.acl import CLUSTER_NAME, WILDCARD, Acl, Operation, PatternType, Permission, ResourceType
 from ottla._auth.principals import USER
 
 
@@ -51,3 +52,18 @@ def resource_of(text: str) -> tuple[ResourceType, PatternType, str]:
 def resource_text(acl: Acl) -> str:
     """Return an ACL's resources as `resource_of` reads them."""
     return f"{word_of(acl.resource)}:{acl.name}{WILDCARD if acl.pattern == PatternType.PREFIXED else ''}"
+
+
+def removal_command(acl: Acl) -> str:
+    """Return the shell command that removes this ACL of a user, and no other."""
+    user = acl.principal.removeprefix(f"{USER}:")
+    if user.startswith("-") or principal_of(user) != acl.principal:
+        user = acl.principal  # the bare name would be read as an option, or as another user
+    words = ["ottla", "acls", "remove", user, word_of(acl.operation), resource_text(acl)]
+    if acl.permission is Permission.DENY:
+        words.append("--deny")
+    if acl.host != WILDCARD:
+        words += ["--host", acl.host]
+    if acl.pattern is PatternType.LITERAL and acl.name != WILDCARD and acl.name.endswith(WILDCARD):
+        words.append("--literal")
+    return shlex.join(words)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
+from dataclasses import replace
 from typing import Annotated, Any
 
 import typer
@@ -10,19 +12,20 @@ from ottla._auth import acl_words
 from ottla._auth.acl import (
     WILDCARD,
     Acl,
-    AclFilter,
     Operation,
     PatternType,
     Permission,
     ResourceType,
     describe_acl,
 )
-from ottla._auth.acl_words import OPERATIONS, principal_of, resource_text, word_of
+from ottla._auth.acl_words import OPERATIONS, principal_of, removal_command, resource_text, word_of
 from ottla._auth.principals import USER
+from ottla._common.terminal import printable
 from ottla.cli.clients import run_admin
 from ottla.cli.options import BOOTSTRAP_DEFAULT, AsJson, Bootstrap
-from ottla.cli.output import print_done, print_rows
-from ottla.errors import ErrorCode, KafkaError
+from ottla.cli.output import print_done, print_notice, print_rows
+from ottla.client import Admin
+from ottla.errors import AuthorizationError, ErrorCode, KafkaError
 
 app = typer.Typer(add_completion=False, no_args_is_help=True, help="List, add and remove ACLs.")
 
@@ -86,6 +89,19 @@ def _row(acl: Acl) -> dict[str, Any]:
     }
 
 
+def _acl_of(user: str, operation: str, resource: str, *, deny: bool, host: str) -> Acl:
+    kind, pattern, name = resource_of(resource)
+    return Acl(
+        resource=kind,
+        name=name,
+        pattern=pattern,
+        principal=principal_of(user),
+        host=host,
+        operation=operation_of(operation),
+        permission=Permission.DENY if deny else Permission.ALLOW,
+    )
+
+
 @app.command()
 def add(
     user: User,
@@ -100,17 +116,7 @@ def add(
 
     Example: ottla acls add alice read topic:clicks
     """
-    kind, pattern, name = resource_of(resource)
-    acl = Acl(
-        resource=kind,
-        name=name,
-        pattern=pattern,
-        principal=principal_of(user),
-        host=host,
-        operation=operation_of(operation),
-        permission=Permission.DENY if deny else Permission.ALLOW,
-    )
-
+    acl = _acl_of(user, operation, resource, deny=deny, host=host)
     run_admin(bootstrap_server, lambda admin: admin.access.create_acls([acl]))
     print_done(f"An ACL {describe_acl(acl)}.", as_json=as_json, **_row(acl))
 
@@ -121,22 +127,36 @@ def remove(
     operation: OperationName,
     resource: Resource,
     bootstrap_server: Bootstrap = BOOTSTRAP_DEFAULT,
+    deny: Annotated[bool, typer.Option("--deny", help="Remove the ACL that denies, not the one that allows.")] = False,
+    host: Annotated[str, typer.Option("--host", help="Remove the ACL for this address.")] = WILDCARD,
+    literal: Annotated[bool, typer.Option("--literal", help="A trailing * is part of the name.")] = False,
     as_json: AsJson = False,
 ) -> None:
-    """Remove the ACLs of a user for one operation on a resource, whether they allow or deny.
+    """Remove the one ACL that `ottla acls add` creates with the same arguments.
 
     Example: ottla acls remove alice read topic:clicks
     """
-    kind, pattern, name = resource_of(resource)
-    meant = AclFilter(
-        resource_type=kind,
-        resource_name=name,
-        pattern_type=pattern,
-        principal=principal_of(user),
-        operation=operation_of(operation),
-    )
+    acl = _acl_of(user, operation, resource, deny=deny, host=host)
+    if literal and acl.pattern is PatternType.PREFIXED:
+        acl = replace(acl, pattern=PatternType.LITERAL, name=acl.name + WILDCARD)
 
-    count = run_admin(bootstrap_server, lambda admin: admin.access.delete_acls([meant]))
+    async def main(admin: Admin) -> int:
+        count = await admin.access.delete_acls([acl])
+        with suppress(AuthorizationError):  # the caller may have removed its own right
+            for other in await _similar(admin, acl):
+                text = f"an ACL that {describe_acl(other)} stays. `{removal_command(other)}` removes it"
+                print_notice(printable(text))
+        return count
+
+    count = run_admin(bootstrap_server, main)
     if not count:
-        raise KafkaError(ErrorCode.RESOURCE_NOT_FOUND, "there is no such ACL; `ottla acls list` shows them")
-    print_done(f"Removed {count} ACL{'s' if count > 1 else ''}.", as_json=as_json, removed=count)
+        text = f"there is no ACL that {describe_acl(acl)}; `ottla acls list` shows them"
+        raise KafkaError(ErrorCode.RESOURCE_NOT_FOUND, text)
+    print_done(f"Removed the ACL that {describe_acl(acl)}.", as_json=as_json, removed=count)
+
+
+async def _similar(admin: Admin, acl: Acl) -> list[Acl]:
+    """Return the other ACLs that the same user, operation and resource name, with other options."""
+    found = await admin.access.acls(resource=acl.resource, principal=acl.principal, operation=acl.operation)
+    similar = (other for other in found if other != acl and resource_text(other) == resource_text(acl))
+    return sorted(similar, key=removal_command)

@@ -2,16 +2,23 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Iterator
+from dataclasses import replace
 from functools import partial
 
 import pytest
 
 from ottla import embedded
+from ottla.client import Acl, AclFilter, AclOperation, AclPattern, AclPermission, AclResource
+from ottla.client.sync import Admin
+from ottla.project.core.plan import plan_changes
+from ottla.project.core.state import Declared, Observed
 from tests.kit.commands import Ottla, ottla
+from tests.kit.projects import Apply, apply
 from tests.kit.waiting import wait_until
 
-__all__ = ["ottla"]
+__all__ = ["apply", "ottla"]
 
 
 @pytest.fixture(scope="module")
@@ -43,15 +50,76 @@ def test_a_user_is_deleted_with_all_mechanisms(run: Ottla) -> None:
     assert "there is no user alice" in run("users delete alice").err
 
 
-def test_an_acl_is_removed_whether_it_allows_or_denies(run: Ottla) -> None:
-    kept = "alice read topic:click*", "alice read topic:*", "alice write topic:clicks", "bob read topic:clicks"
-    wait = partial(wait_listed, run, "acls", "user operation resource")
-    for words in (*kept, "alice read topic:clicks", "alice read topic:clicks --deny"):
-        assert run(f"acls add {words}").status == 0
-    wait(*kept, *["alice read topic:clicks"] * 2)
-    assert run("acls remove alice read topic:clicks --json").json["removed"] == 2
-    wait(*kept)
-    assert run("acls remove alice read topic:clicks").status != 0
+ALLOW = Acl(resource=AclResource.GROUP, name="pay", principal="User:ann", operation=AclOperation.READ)
+SIMILAR = {
+    "allow": ALLOW,
+    "deny": replace(ALLOW, permission=AclPermission.DENY),
+    "allow-from-host": replace(ALLOW, host="10.0.0.7"),
+    "deny-from-host": replace(ALLOW, permission=AclPermission.DENY, host="::1"),
+    "prefix": replace(ALLOW, pattern=AclPattern.PREFIXED),
+    "literal-with-asterisk": replace(ALLOW, name="pay*"),
+    "wildcard": replace(ALLOW, name="*"),
+    "asterisk-as-prefix": replace(ALLOW, name="*", pattern=AclPattern.PREFIXED),
+    "all-operations": replace(ALLOW, operation=AclOperation.ALL),
+    "spaces-and-quotes": replace(ALLOW, name="ann's $pay roll", principal="User:CN=Ann Lee"),
+    "user-like-an-option": replace(ALLOW, principal="User:--deny"),
+    "user-like-a-principal": replace(ALLOW, principal="User:User:ann"),
+    "cluster": replace(ALLOW, resource=AclResource.CLUSTER, name="kafka-cluster", operation=AclOperation.ALTER),
+}
+
+
+@pytest.fixture
+def admin(servers: str) -> Iterator[Admin]:
+    """A client of the broker, which has no ACLs."""
+    with Admin(servers) as admin:
+        admin.access.delete_acls(AclFilter())
+        yield admin
+
+
+@pytest.mark.parametrize(
+    ("options", "removed"),
+    [
+        ("", "allow"),
+        ("--deny", "deny"),
+        ("--host 10.0.0.7", "allow-from-host"),
+        ("--deny --host ::1", "deny-from-host"),
+    ],
+)
+def test_only_the_named_acl_is_removed(run: Ottla, admin: Admin, options: str, removed: str) -> None:
+    admin.access.create_acls(list(SIMILAR.values()))
+    assert run(f"acls remove ann read group:pay {options} --json").json["removed"] == 1
+    assert set(admin.access.acls()) == set(SIMILAR.values()) - {SIMILAR[removed]}
+
+
+def test_a_denial_stays_unless_it_is_named(run: Ottla, admin: Admin) -> None:
+    admin.access.create_acls(SIMILAR["deny"])
+    ran = run("acls remove ann read group:pay")
+    assert (ran.status, admin.access.acls()) == (1, [SIMILAR["deny"]])
+    assert "`ottla acls remove ann read group:pay --deny`" in ran.err
+
+
+def test_a_removal_reports_the_access_that_stays_for_a_host(run: Ottla, admin: Admin) -> None:
+    admin.access.create_acls([ALLOW, SIMILAR["allow-from-host"]])
+    assert "`ottla acls remove ann read group:pay --host 10.0.0.7`" in run("acls remove ann read group:pay").err
+
+
+@pytest.mark.parametrize("acl", SIMILAR.values(), ids=SIMILAR)
+def test_the_command_that_apply_prints_removes_only_its_acl(ottla: Ottla, servers: str, admin: Admin, acl: Acl) -> None:
+    admin.access.create_acls(list(SIMILAR.values()))
+    (note,) = plan_changes(Declared(principals={acl.principal}), Observed(acls={acl})).notes
+    assert ottla(*shlex.split(note.split("`")[1])[1:], "-b", servers).status == 0
+    assert set(admin.access.acls()) == set(SIMILAR.values()) - {acl}
+
+
+def test_an_allow_that_became_a_deny_in_the_project_stays_denied(
+    run: Ottla, apply: Apply, servers: str, admin: Admin
+) -> None:
+    entry = '[[acls]]\nuser = "ann"\n{} = ["read"]\nresources = ["group:{}"]\n'
+    base = "[users.ann]\n" + entry.format("allow", "p*")
+    assert apply(base + entry.format("allow", "pay"), "-b", servers).status == 0
+    (note,) = apply(base + entry.format("deny", "pay"), "-b", servers, "--json").json["notes"]
+    assert run(note.split("`")[1].removeprefix("ottla ")).status == 0
+    assert run("can ann read group:pay").out.startswith(b"no")
 
 
 def test_one_quota_of_one_entity_is_unset(run: Ottla) -> None:

@@ -13,8 +13,8 @@ from difflib import get_close_matches
 from fnmatch import fnmatchcase
 from typing import Final
 
-from ottla._auth.acl import WILDCARD, Permission
-from ottla._auth.acl_words import principal_of
+from ottla._auth.acl import WILDCARD, Acl, Permission
+from ottla._auth.acl_words import principal_of, removal_command
 from ottla._common import queues
 from ottla._config.definition import HIDDEN
 from ottla.broker.config import TOPIC_KEYS
@@ -219,15 +219,18 @@ def _acls(plan: Plan, declared: Declared, observed: Observed) -> Iterator[Change
         return
     new = [acl for acl in dict.fromkeys(declared.acls) if acl not in observed.acls]
     plan.problems += lockouts(declared, observed.acls, new, observed.caller) if new else ()
-    for acl in sorted(observed.acls - set(declared.acls), key=acl_words):
+    for acl in sorted(observed.acls - set(declared.acls), key=removal_command):
         if acl.principal in declared.principals:
-            words = shlex.join(acl_words(acl).rsplit(" ", 2))
-            text = f"an ACL that {'allows' if acl.permission is Permission.ALLOW else 'denies'} {acl_words(acl)}"
-            plan.notes.append(f"acls: {text} is not in the file, and stays. `ottla acls remove {words}` removes it")
+            text = f"an ACL that {'allows' if acl.permission is Permission.ALLOW else 'denies'} {_acl_text(acl)}"
+            plan.notes.append(f"acls: {text} is not in the file, and stays. `{removal_command(acl)}` removes it")
     for acl in sorted(new, key=lambda acl: acl.permission is Permission.ALLOW):  # a denial before what it restricts
-        host = "" if acl.host == WILDCARD else f" from {acl.host}"
-        name = f"{acl.permission.name.lower()} {acl_words(acl)}{host}"
+        name = f"{acl.permission.name.lower()} {_acl_text(acl)}"
         yield Change(action="create", kind="acl", name=name, acl=acl)
+
+
+def _acl_text(acl: Acl) -> str:
+    host = "" if acl.host == WILDCARD else f" from {acl.host}"
+    return f"{acl_words(acl)}{host}"
 
 
 def _connector(connector: Connector, stored: Mapping[str, str] | None) -> Iterator[Change]:
