@@ -60,6 +60,7 @@ def set_password(
 ) -> None:
     """Create a user or change the password. The password is prompted for, or read from standard input.
 
+    The new password replaces the old one for every SCRAM mechanism that the user has, and --mechanism adds one.
     The connection file gets the addresses and the CA certificates of yours, and none of your secrets.
 
     Example: ottla users set alice --generate-password --write-config alice.properties
@@ -76,19 +77,20 @@ def set_password(
         hint = ": pass it on standard input, or use --generate-password" if write_config else ""
         raise typer.BadParameter(f"the password is empty{hint}")
 
-    def change() -> None:
-        run_admin(bootstrap_server, lambda admin: admin.access.set_password(name, password, mechanism=mechanism))
+    def change() -> list[str]:
+        return run_admin(bootstrap_server, lambda admin: admin.access.set_password(name, password, mechanism=mechanism))
 
-    text, fields = f"{name} logs in by {mechanism}.", {"user": name, "mechanism": mechanism}
+    fields, about_file = {"user": name, "mechanism": mechanism}, ""
     if write_config is None:
-        change()
+        mechanisms = change()
     else:
         from ottla.cli.user_config import writing_user_config
 
         with writing_user_config(write_config, bootstrap_server, name, password, mechanism):
-            change()
-        text += f" The connection file is {write_config}."
+            mechanisms = change()
+        about_file = f" The connection file is {write_config}."
         fields["client_config"] = str(write_config.absolute())
+    text = f"{name} logs in by {' or '.join(mechanisms)}.{about_file}"
     print_done(text, as_json=as_json, **fields)
 
 
@@ -103,21 +105,21 @@ def delete(
 
     Example: ottla users delete alice
     """
-
-    async def mechanisms(admin: Admin) -> list[str]:
-        known = (await admin.access.users()).get(name)
-        if not known:
-            text = f"there is no user {name} in the metadata; one that sasl.jaas.config defines is removed there"
-            raise KafkaError(ErrorCode.RESOURCE_NOT_FOUND, text)
-        return list(known)
-
+    missing = f"there is no user {name} in the metadata; one that sasl.jaas.config defines is removed there"
     if not yes:
-        passwords = [f"the password for {mechanism}" for mechanism in run_admin(bootstrap_server, mechanisms)]
+        mechanisms = run_admin(bootstrap_server, lambda admin: admin.access.users()).get(name)
+        if not mechanisms:
+            raise KafkaError(ErrorCode.RESOURCE_NOT_FOUND, missing)
+        passwords = [f"the password for {mechanism}" for mechanism in mechanisms]
         confirm(f"Delete the user {name}, whose clients can then no longer log in?", passwords)
 
     async def main(admin: Admin) -> None:
-        for mechanism in await mechanisms(admin):
-            await admin.access.delete_user(name, mechanism=mechanism)
+        try:
+            await admin.access.delete_user(name)
+        except KafkaError as error:
+            if error.code is ErrorCode.RESOURCE_NOT_FOUND:
+                raise KafkaError(error.code, missing) from error
+            raise
 
     run_admin(bootstrap_server, main)
     print_done(f"Deleted user {name}.", as_json=as_json, deleted=name)

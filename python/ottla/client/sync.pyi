@@ -1531,22 +1531,35 @@ class Access:
         Raises:
             KafkaError: `RESOURCE_NOT_FOUND` if a named user has no credentials.
         """
-    def set_password(self, user: str, password: str, *, mechanism: str = "SCRAM-SHA-512") -> None:
-        """Create a SCRAM credential or change its password (AlterUserScramCredentials).
+    def set_password(self, user: str, password: str, *, mechanism: str = "SCRAM-SHA-512") -> list[str]:
+        """Create a SCRAM user, or replace its password for all mechanisms (AlterUserScramCredentials).
+
+        Brokers change one credential of a user per request. If the call fails or is cancelled, repeat it.
 
         Args:
             user: The user name, without `User:`.
-            password: The new password. Only a salted hash is sent.
-            mechanism: `SCRAM-SHA-256` or `SCRAM-SHA-512`.
+            password: The new password. Only salted hashes are sent.
+            mechanism: `SCRAM-SHA-256` or `SCRAM-SHA-512`. The user gets it in addition to those that it has.
+
+        Returns:
+            The mechanisms by which the user now logs in.
 
         Raises:
-            KafkaError: The broker rejected the change.
+            KafkaError: The broker rejected a change. The message says if another one was made before.
+            ValueError: `mechanism` is not a SCRAM mechanism.
         """
-    def delete_user(self, users: str | Collection[str], *, mechanism: str = "SCRAM-SHA-512") -> None:
-        """Delete the SCRAM credential of one or more users for one mechanism (AlterUserScramCredentials).
+    def delete_user(self, users: str | Collection[str], *, mechanism: str | None = None) -> None:
+        """Delete the SCRAM credentials of one or more users (AlterUserScramCredentials).
+
+        Brokers delete one credential of a user per request. If the call fails or is cancelled, repeat it.
+
+        Args:
+            users: The user names, without `User:`.
+            mechanism: Delete only the credential of this mechanism. The default is all.
 
         Raises:
             KafkaError: `RESOURCE_NOT_FOUND` if there is no such credential. `errors` has the error of each such user.
+            ValueError: `mechanism` is not a SCRAM mechanism.
         """
     def quotas(self) -> dict[tuple[tuple[str, str | None], ...], dict[str, float]]:
         """List all client quotas (DescribeClientQuotas).

@@ -36,8 +36,8 @@ from ottla.client._network.network import BOOTSTRAP_NODE
 from ottla.client._results import check
 from ottla.client.lowlevel import Network
 from ottla.errors import AuthenticationError, AuthorizationError, ErrorCode, KafkaError
-from ottla.project.core.plan import plan_changes
-from ottla.project.core.state import Caller, Change, Declared, Login, Observed, Settings, TopicState, User
+from ottla.project.core.plan import login_of, plan_changes
+from ottla.project.core.state import Caller, Change, Comparison, Declared, Observed, Settings, TopicState
 
 KINDS: Final = ("topic", "queue", "user", "acl")
 SAMPLED_RECORDS: Final = 1_000
@@ -127,16 +127,16 @@ class Brokers:
                     raise
         known = await access.users() if declared.users else {}
         for name, user in declared.users.items():
-            is_known = user.mechanism in known.get(name, ())
-            observed.users[name] = await self._log_in(address, name, user) if is_known else "missing"
+            credentials = {one: await self._log_in(address, name, user.password, one) for one in known.get(name, ())}
+            observed.users[name] = login_of(user.mechanism, credentials)
         return observed
 
-    async def _log_in(self, address: str, name: str, user: User) -> Login:
+    async def _log_in(self, address: str, name: str, password: str, mechanism: str) -> Comparison:
         """Compare a password by logging in, because the brokers never return its hash."""
         if not str(self._security["security_protocol"]).startswith("SASL"):
             return "unknown"
         settings = {key: value for key, value in self._security.items() if not key.startswith("sasl_")}
-        settings |= {"sasl_mechanism": user.mechanism, "sasl_username": name, "sasl_password": user.password}
+        settings |= {"sasl_mechanism": mechanism, "sasl_username": name, "sasl_password": password}
         try:
             async with Admin(address, **settings) as admin:
                 await admin.network.reach(timeout_ms=admin.network.request_timeout_ms)
@@ -154,8 +154,10 @@ class Brokers:
             broker = str(min(self._admin.network.view.brokers))
             entries = await self._admin.configs.describe(ResourceType.BROKER, broker, keys=AUTHORIZER_KEYS)
             settings = {entry.name: entry.value for entry in entries if entry.value is not None}
+        user = self._declared.users.get(name or "")
         return Caller(
             principal=name and principal_of(name),
+            has_declared_password=user is not None and user.password == security.get("sasl_password"),
             super_users=super_users(settings),
             is_open_without_acl=allows_without_acl(settings),
         )

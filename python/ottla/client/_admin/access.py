@@ -34,7 +34,7 @@ from ottla._protocol.versions import ApiKey
 from ottla.client._admin.arguments import checks_names, for_each, names_of, several
 from ottla.client._network.network import Network
 from ottla.client._results import check, check_each
-from ottla.errors import ErrorCode, KafkaError
+from ottla.errors import AuthorizationError, ErrorCode, KafkaError
 
 __all__ = ["AccessClient", "AclOperation", "AclPattern", "AclPermission", "AclResource"]
 
@@ -147,17 +147,78 @@ class AccessClient:
         check_each({result.user: result for result in response.results}, "user")
         return {r.user: {by_number[i.mechanism]: i.iterations for i in r.credential_infos} for r in response.results}
 
-    async def set_password(self, user: str, password: str, *, mechanism: str = "SCRAM-SHA-512") -> None:
-        """Create a SCRAM credential or change its password (AlterUserScramCredentials).
+    async def set_password(self, user: str, password: str, *, mechanism: str = "SCRAM-SHA-512") -> list[str]:
+        """Create a SCRAM user, or replace its password for all mechanisms (AlterUserScramCredentials).
+
+        Brokers change one credential of a user per request. If the call fails or is cancelled, repeat it.
 
         Args:
             user: The user name, without `User:`.
-            password: The new password. Only a salted hash is sent.
-            mechanism: `SCRAM-SHA-256` or `SCRAM-SHA-512`.
+            password: The new password. Only salted hashes are sent.
+            mechanism: `SCRAM-SHA-256` or `SCRAM-SHA-512`. The user gets it in addition to those that it has.
+
+        Returns:
+            The mechanisms by which the user now logs in.
 
         Raises:
-            KafkaError: The broker rejected the change.
+            KafkaError: The broker rejected a change. The message says if another one was made before.
+            ValueError: `mechanism` is not a SCRAM mechanism.
         """
+        _check_mechanism(mechanism)
+        listed = await self._listed_mechanisms(user)
+        others = [other for other in MECHANISMS if other != mechanism]
+        # A broker's list can lag behind the controller. Deleting what it lacks reveals a credential that it missed.
+        existing = [other for other in others if other in listed or await self._delete_credential(user, other)]
+        # `mechanism` follows the others, so a caller that can log in by it knows that the change is complete.
+        mechanisms = self._own_last([*existing, mechanism])
+        for done, each in enumerate(mechanisms):
+            try:
+                await self._set_credential(user, password, each)
+            except KafkaError as error:
+                if not done:
+                    raise
+                text = f"{user} has the new password for {mechanisms[0]}, but the old one may still log in by {each}"
+                raise KafkaError(error.code, f"{error}. {text}: set the password again") from error
+        return sorted(mechanisms)
+
+    async def delete_user(self, users: str | Collection[str], *, mechanism: str | None = None) -> None:
+        """Delete the SCRAM credentials of one or more users (AlterUserScramCredentials).
+
+        Brokers delete one credential of a user per request. If the call fails or is cancelled, repeat it.
+
+        Args:
+            users: The user names, without `User:`.
+            mechanism: Delete only the credential of this mechanism. The default is all.
+
+        Raises:
+            KafkaError: `RESOURCE_NOT_FOUND` if there is no such credential. `errors` has the error of each such user.
+            ValueError: `mechanism` is not a SCRAM mechanism.
+        """
+        if mechanism is not None:
+            _check_mechanism(mechanism)
+        await for_each(users, "delete_user", partial(self._delete_user, mechanism=mechanism))
+
+    async def _delete_user(self, user: str, *, mechanism: str | None) -> None:
+        mechanisms = list(MECHANISMS) if mechanism is None else [mechanism]
+        deleted = [each for each in self._own_last(mechanisms) if await self._delete_credential(user, each)]
+        if not deleted:
+            raise KafkaError(ErrorCode.RESOURCE_NOT_FOUND, f"user {user!r} has no {mechanism or 'SCRAM'} credential")
+
+    def _own_last(self, mechanisms: Sequence[str]) -> list[str]:
+        """Move this client's mechanism to the end, so that it can reconnect while it changes its own user."""
+        return sorted(mechanisms, key=lambda mechanism: mechanism == self._network.sasl_mechanism)
+
+    async def _listed_mechanisms(self, user: str) -> Collection[str]:
+        try:
+            return (await self.users(user)).get(user, {})
+        except AuthorizationError:
+            return ()  # a change needs only Alter, and its own denial names that ACL
+        except KafkaError as error:
+            if error.code is not ErrorCode.RESOURCE_NOT_FOUND:
+                raise
+            return ()
+
+    async def _set_credential(self, user: str, password: str, mechanism: str) -> None:
         salt = secrets.token_bytes(24)
         salted = hashlib.pbkdf2_hmac(SCRAM_HASHES[mechanism], password.encode(), salt, ITERATIONS)
         upsertion = ScramCredentialUpsertion(
@@ -165,17 +226,16 @@ class AccessClient:
         )
         await self._alter_users(AlterUserScramCredentialsRequest(upsertions=(upsertion,)))
 
-    async def delete_user(self, users: str | Collection[str], *, mechanism: str = "SCRAM-SHA-512") -> None:
-        """Delete the SCRAM credential of one or more users for one mechanism (AlterUserScramCredentials).
-
-        Raises:
-            KafkaError: `RESOURCE_NOT_FOUND` if there is no such credential. `errors` has the error of each such user.
-        """
-        await for_each(users, "delete_user", partial(self._delete_user, mechanism=mechanism))
-
-    async def _delete_user(self, user: str, *, mechanism: str) -> None:
+    async def _delete_credential(self, user: str, mechanism: str) -> bool:
+        """Delete a credential, and return whether it existed."""
         deletion = ScramCredentialDeletion(name=user, mechanism=MECHANISMS[mechanism])
-        await self._alter_users(AlterUserScramCredentialsRequest(deletions=(deletion,)))
+        try:
+            await self._alter_users(AlterUserScramCredentialsRequest(deletions=(deletion,)))
+        except KafkaError as error:
+            if error.code is not ErrorCode.RESOURCE_NOT_FOUND:
+                raise
+            return False
+        return True
 
     async def _alter_users(self, request: AlterUserScramCredentialsRequest) -> None:
         response: AlterUserScramCredentialsResponse = await self._network.send_any(
@@ -225,6 +285,11 @@ class AccessClient:
         )
         for result in response.entries:
             check(result, f"quotas of {dict(entity)}")
+
+
+def _check_mechanism(mechanism: str) -> None:
+    if mechanism not in MECHANISMS:
+        raise ValueError(f"mechanism={mechanism!r}: use {' or '.join(MECHANISMS)}")
 
 
 def _deletion(acl: Acl | AclFilter) -> DeleteAclsFilter:

@@ -152,6 +152,11 @@ class Network:
         """Whether the connections are encrypted."""
         return self._security is not None and self._security.tls is not None
 
+    @property
+    def sasl_mechanism(self) -> str | None:
+        """The mechanism by which the connections log in, if they use SASL."""
+        return None if self._security is None else self._security.mechanism
+
     def denial_of_topic(self, topic: str, role: Literal["DESCRIBE", "READ", "WRITE"] | None = None) -> str:
         """Return the ACL that this client needs if it may not see a topic, with the command that adds it."""
         from ottla.client._network.denials import of_topic

@@ -134,17 +134,14 @@ async def set_password(site: Site, request: Request) -> Response:
     if not name or not password or mechanism not in MECHANISMS:
         raise BadInput(f"A user needs a name, a password and one of the mechanisms {', '.join(MECHANISMS)}.")
     async with site.request_slot():
-        mechanisms = sorted({str(mechanism), *(await access.users()).get(name, ())})
-        for each in mechanisms:
-            await access.set_password(name, password, mechanism=each)
+        mechanisms = await access.set_password(name, password, mechanism=str(mechanism))
     return site.done(request, f"{name} logs in by {' or '.join(mechanisms)}.")
 
 
 async def delete_user(site: Site, request: Request) -> Response:
     access, name = _access(site), request.query_params.get("user", "")
     async with site.request_slot():
-        for mechanism in (await access.users(name)).get(name, ()):
-            await access.delete_user(name, mechanism=mechanism)
+        await access.delete_user(name)
     return site.done(request, f"Deleted {name}. The user's ACLs and quotas remain.")
 
 

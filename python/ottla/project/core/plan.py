@@ -20,7 +20,18 @@ from ottla._config.definition import HIDDEN
 from ottla.broker.config import TOPIC_KEYS
 from ottla.project.core.access import acl_words, connector_needs, lockouts
 from ottla.project.core.losses import connector_losses, queue_losses, topic_losses
-from ottla.project.core.state import Change, Connector, Declared, Observed, Plan, Queue, Settings, TopicState
+from ottla.project.core.state import (
+    Change,
+    Comparison,
+    Connector,
+    Declared,
+    Login,
+    Observed,
+    Plan,
+    Queue,
+    Settings,
+    TopicState,
+)
 from ottla.project.model import TopicEntry
 
 ALLOW_OPTION: Final = "--allow-data-loss"
@@ -198,17 +209,35 @@ def _queue_options(
             plan.notes.append(f"queues.{name}: {option}={value} is not in the file, and stays. Set it to change it")
 
 
+def login_of(mechanism: str, credentials: Mapping[str, Comparison]) -> Login:
+    """Return the state of a user that is declared with `mechanism`, given each of its credentials by mechanism."""
+    if "different" in credentials.values():
+        return "different"
+    has_unknown = "unknown" in credentials.values()
+    if mechanism not in credentials:
+        # Adding the mechanism also replaces the password that could not be compared.
+        return "different" if has_unknown else "missing"
+    if credentials[mechanism] == "unknown":
+        return "unknown"
+    return "partly unknown" if has_unknown else "same"
+
+
 def _users(plan: Plan, declared: Declared, observed: Observed) -> Iterator[Change]:
     for name, user in declared.users.items():
         login = observed.users.get(name, "missing")
+        is_caller = principal_of(name) == observed.caller.principal
+        command = f"ottla users set {shlex.quote(name)}"
         if login == "missing":
             yield Change(action="create", kind="user", name=name, details=[user.mechanism])
         elif login == "unknown":
             text = f"its password stays, because this connection has no {user.mechanism} login to compare it"
-            plan.notes.append(f"users.{name}: {text}. `ottla users set {shlex.quote(name)}` changes it")
-        elif login == "different" and principal_of(name) == observed.caller.principal:
+            plan.notes.append(f"users.{name}: {text}. `{command}` changes it")
+        elif login == "partly unknown":
+            text = f"it also has a password for another mechanism than {user.mechanism}, which cannot be compared here"
+            plan.notes.append(f"users.{name}: {text}. `{command}` replaces both")
+        elif login == "different" and is_caller and not observed.caller.has_declared_password:
             text = "it differs from the one with which this command logs in, and a change would lock the command out"
-            plan.problems.append(f"users.{name}.password: {text}: use `ottla users set {shlex.quote(name)}`")
+            plan.problems.append(f"users.{name}.password: {text}: use `{command}`")
         elif login == "different":
             yield Change(action="update", kind="user", name=name, details=["new password"])
 

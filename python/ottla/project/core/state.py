@@ -10,8 +10,10 @@ from ottla._auth.acl import Acl
 from ottla.project.model import TopicEntry
 
 Kind = Literal["topic", "queue", "user", "acl", "schema", "connector", "table"]
-Login = Literal["missing", "same", "different", "unknown"]
-"""A user's password on the cluster, compared with the declared one. `unknown`: no SCRAM login is possible from here."""
+Comparison = Literal["same", "different", "unknown"]
+"""One credential, compared with the declared password. `unknown`: no login by its mechanism is possible from here."""
+Login = Literal["missing", "same", "different", "unknown", "partly unknown"]
+"""All credentials of a user, compared with the declared password and mechanism: see `plan.login_of`."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -104,9 +106,15 @@ class TopicState:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Caller:
-    """Who applies the file, and the authorizer's settings. `principal` is None if the client cannot know it."""
+    """Who applies the file, and the authorizer's settings.
+
+    Attributes:
+        principal: None if the client cannot know it.
+        has_declared_password: It logs in with the password that the file declares for it.
+    """
 
     principal: str | None = None
+    has_declared_password: bool = False
     super_users: Set[str] = frozenset()
     is_open_without_acl: bool = False
 
