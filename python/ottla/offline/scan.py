@@ -10,7 +10,7 @@ from collections.abc import Collection, Iterable, Iterator, Mapping
 from datetime import datetime
 from functools import partial
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from ottla._common.topic_partition import TopicPartition
 from ottla._native import FetchedRecords, RecordSlice
@@ -26,16 +26,25 @@ from ottla.offline.index_files import (
     read_time_index,
     read_transaction_index,
 )
+from ottla.offline.scan_range import Bound, TimeRange, offset_of
 from ottla.offline.segment import OVERHEAD_BYTES, base_offset_of
 
 META_PROPERTIES: Final = "meta.properties"
 READ_BYTES: Final = 8 * 1024 * 1024
-_HEADER: Final = struct.Struct(">qi4xb4xhi16xq")
-"""A batch's base offset, length, magic, attributes, last offset delta and producer id."""
+_HEADER: Final = struct.Struct(">qi4xb4xhi8xqq")
+"""The fields of `_Header`."""
 _TRANSACTIONAL: Final = 0x10
 _CONTROL: Final = 0x20
-Bound = int | datetime | Mapping[int, int] | None
-"""An offset, a point in time, or offsets by partition."""
+
+
+class _Header(NamedTuple):
+    base_offset: int
+    length: int
+    magic: int
+    attributes: int
+    last_offset_delta: int
+    max_timestamp_ms: int
+    producer_id: int
 
 
 class Scan:
@@ -61,6 +70,7 @@ class Scan:
             if not isinstance(bound, int | datetime | Mapping | None):
                 raise TypeError(f"{name}={bound!r}: it must be an offset, a datetime, or offsets by partition")
         self._source, self._from, self._to = source, from_, to
+        self._times = TimeRange.of(from_, to)
         self._partitions, self._value_schema = partitions, arrow_schema(schema)
         self._read_committed, self._client = read_committed, client
 
@@ -104,7 +114,7 @@ class Scan:
             raise FileNotFoundError(errno.ENOENT, "no partition directory has this name", str(self._source))
         else:
             chunks = self._from_brokers(self._source)
-        for records in chunks:
+        for records in map(self._times.select, chunks):
             if records:
                 yield record_batch(records, self._value_schema)
 
@@ -119,6 +129,10 @@ class Scan:
             )
         return sorted(chosen)
 
+    def _offsets(self, index: int) -> tuple[int, int | None]:
+        """Return the first offset that the bounds allow in a partition, and their exclusive end, if any."""
+        return offset_of(self._from, index) or 0, offset_of(self._to, index)
+
     # Reading from brokers
 
     def _from_brokers(self, topic: str, read_bytes: int = READ_BYTES) -> Iterator[RecordSlice]:
@@ -132,14 +146,16 @@ class Scan:
             ends = admin.offsets.list_offsets(dict.fromkeys(chosen, LATEST), read_committed=self._read_committed)
             last = {at: end.offset for at, end in ends.items()}
             first = {at: at_.offset for at, at_ in admin.offsets.list_offsets(dict.fromkeys(chosen, EARLIEST)).items()}
-            for bound, offsets in ((self._from, first), (self._to, last)):
-                if isinstance(bound, datetime):
-                    found = admin.offsets.list_offsets(dict.fromkeys(chosen, _ms(bound)))
-                    offsets.update({at: one.offset if one.offset >= 0 else last[at] for at, one in found.items()})
-                elif bound is not None:
-                    for at in chosen:
-                        offset = bound if isinstance(bound, int) else bound.get(at.partition, offsets[at])
-                        offsets[at] = max(offset, first[at]) if offsets is first else min(offset, last[at])
+            # ListOffsets gives negative timestamps other meanings.
+            if (from_ms := self._times.from_ms) is not None and from_ms >= 0:
+                # The result may be a transaction marker, but no record in the range precedes it.
+                found = admin.offsets.list_offsets(dict.fromkeys(chosen, from_ms))
+                first = {at: one.offset if one.offset >= 0 else last[at] for at, one in found.items()}
+        for at in chosen:
+            from_offset, to_offset = self._offsets(at.partition)
+            first[at] = max(first[at], from_offset)
+            if to_offset is not None:
+                last[at] = min(last[at], to_offset)
         left = {at for at in chosen if first[at] < last[at]}
         if not left:
             return
@@ -163,11 +179,7 @@ class Scan:
     def _from_bucket(self, url: str) -> Iterator[RecordSlice]:
         from ottla.offline.bucket_scan import scan_bucket
 
-        def bounds(index: int) -> tuple[int | datetime | None, int | datetime | None]:
-            first, last = (b.get(index) if isinstance(b, Mapping) else b for b in (self._from, self._to))
-            return first, last
-
-        return scan_bucket(url, self._choose, bounds, read_committed=self._read_committed)
+        return scan_bucket(url, self._choose, self._offsets, self._times, read_committed=self._read_committed)
 
     # Reading from a data directory
 
@@ -177,25 +189,16 @@ class Scan:
             yield from self._from_directory(at, directories[at])
 
     def _from_directory(self, at: TopicPartition, directory: Path) -> Iterator[RecordSlice]:
-        first, last = (
-            bound.get(at.partition) if isinstance(bound, Mapping) else bound for bound in (self._from, self._to)
-        )
-        from_ms = _ms(first) if isinstance(first, datetime) else None
-        to_ms = _ms(last) if isinstance(last, datetime) else None
-        from_offset = max(first if isinstance(first, int) else 0, _log_start_offset(at, directory))
-        to_offset = last if isinstance(last, int) else None
+        from_offset, to_offset = self._offsets(at.partition)
+        from_offset = max(from_offset, _log_start_offset(at, directory))
         if self._read_committed:
             stable_offset = _last_stable_offset(directory)
             to_offset = stable_offset if to_offset is None else min(to_offset, stable_offset)
-        has_begun = from_ms is None
-        for offset, path in _segments(directory, from_offset, from_ms):
+        for offset, path in _segments(directory, from_offset, self._times.from_ms):
             if to_offset is not None and offset >= to_offset:
                 return
             for records in self._from_segment(at, path, max(offset, from_offset)):
-                if not has_begun:
-                    records = records.split(timestamp_ms=from_ms)[1]
-                    has_begun = bool(records)
-                chosen, rest = records.split(offset=to_offset, timestamp_ms=to_ms)
+                chosen, rest = records.split(offset=to_offset)
                 yield chosen
                 if rest:
                     return
@@ -222,10 +225,6 @@ class Scan:
                     text = f"{path.name}: the batch at offset {fetched.next_offset} is corrupt: {fetched.error}"
                     raise KafkaError(ErrorCode.CORRUPT_MESSAGE, text)
                 position, offset = position + size_bytes, max(offset, fetched.next_offset)
-
-
-def _ms(moment: datetime) -> int:
-    return round(moment.timestamp() * 1000)
 
 
 def _partition_directories(path: Path) -> dict[TopicPartition, Path]:
@@ -256,16 +255,32 @@ def _segments(directory: Path, from_offset: int, from_ms: int | None) -> list[tu
     found = sorted((base_offset_of(path), path) for path in directory.glob("*.log"))
     begins = max((i for i, (base, _) in enumerate(found) if base <= from_offset), default=0)
     found = found[begins:]
-    while from_ms is not None and len(found) > 1:
-        entries = (
-            read_time_index(found[0][1].with_suffix(".timeindex"))
-            if found[0][1].with_suffix(".timeindex").exists()
-            else []
-        )
-        if not entries or entries[-1].timestamp_ms >= from_ms:
-            break
+    while from_ms is not None and len(found) > 1 and _is_older(found[0][1], from_ms):
         found.pop(0)
     return found
+
+
+def _is_older(path: Path, timestamp_ms: int) -> bool:
+    """Return whether the time index and the batches after its last entry show that all of a segment is older."""
+    index = path.with_suffix(".timeindex")
+    entries = read_time_index(index) if index.exists() else []
+    if not entries or entries[-1].timestamp_ms >= timestamp_ms:
+        return False
+    # The index file lacks its last entries for a moment after the segment is rolled, and after a crash.
+    headers = _headers(path, base_offset_of(path) + entries[-1].relative_offset)
+    return all(header.magic == 2 and header.max_timestamp_ms < timestamp_ms for header in headers)
+
+
+def _headers(path: Path, offset: int) -> Iterator[_Header]:
+    """Yield a segment's batch headers, from the last index entry at or before `offset`."""
+    position = _position(path, offset)
+    with path.open("rb") as file:
+        while len(data := os.pread(file.fileno(), _HEADER.size, position)) == _HEADER.size:
+            header = _Header(*_HEADER.unpack(data))
+            if header.length <= 0:
+                return
+            yield header
+            position += OVERHEAD_BYTES + header.length
 
 
 def _log_start_offset(at: TopicPartition, directory: Path) -> int:
@@ -286,20 +301,14 @@ def _last_stable_offset(directory: Path) -> int:
             if p.current_txn_first_offset >= 0
         }
     for _, path in _segments(directory, end_offset, None):
-        position = _position(path, end_offset)
-        with path.open("rb") as file:
-            while len(header := os.pread(file.fileno(), _HEADER.size, position)) == _HEADER.size:
-                base_offset, length, magic, attributes, last_delta, producer_id = _HEADER.unpack(header)
-                if length <= 0:
-                    break
-                position += OVERHEAD_BYTES + length
-                if magic != 2 or base_offset < end_offset:
-                    continue
-                end_offset = base_offset + last_delta + 1
-                if attributes & _CONTROL:
-                    begun.pop(producer_id, None)
-                elif attributes & _TRANSACTIONAL:
-                    begun.setdefault(producer_id, base_offset)
+        for header in _headers(path, end_offset):
+            if header.magic != 2 or header.base_offset < end_offset:
+                continue
+            end_offset = header.base_offset + header.last_offset_delta + 1
+            if header.attributes & _CONTROL:
+                begun.pop(header.producer_id, None)
+            elif header.attributes & _TRANSACTIONAL:
+                begun.setdefault(header.producer_id, header.base_offset)
     return min(begun.values(), default=2**63 - 1)
 
 
@@ -378,7 +387,7 @@ def scan(
 ) -> Scan:
     """Return a topic as a lazily read table for Polars, DuckDB, pandas or pyarrow.
 
-    Nothing is read until the table is used, and then only the requested range. For example:
+    Nothing is read until the table is used. For example:
     `pl.DataFrame(ottla.scan("orders", servers="localhost:9092", from_=yesterday))`.
 
     Args:
@@ -388,6 +397,8 @@ def scan(
             `s3://bucket/prefix/orders`, which also needs no broker.
         from_: The inclusive start: an offset, a `datetime`, or offsets by partition. Defaults to the log start.
         to: The exclusive end, in the same forms. Defaults to the end of each partition at the time of reading.
+            A `datetime` is compared with each record's timestamp. Timestamps need not increase, so with one as `to`,
+            each partition is still read to its end.
         partitions: The indexes of the partitions to read. Defaults to all.
         schema: A pyarrow or Polars schema, a dict such as `{"price": float}`, a pydantic model, a dataclass, a msgspec
             `Struct` or a `TypedDict`. The values must then be JSON objects, whose fields become the columns. A
