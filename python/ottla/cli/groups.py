@@ -198,8 +198,7 @@ def reset_offsets(
         at: dict[TopicPartition, int] = {}
         if to_datetime is not None:
             stamp_ms = round(to_datetime.timestamp() * 1000)
-            listed = await admin.offsets.list_offsets(dict.fromkeys(partitions, stamp_ms))
-            at = {p: found.offset if found.offset >= 0 else ends[p].offset for p, found in listed.items()}
+            at = await admin.offsets.offsets_for_times(dict.fromkeys(partitions, stamp_ms))
         target: dict[TopicPartition, int] = {}
         for p in partitions:
             if shift_by is not None and p not in committed:

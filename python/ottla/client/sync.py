@@ -424,6 +424,7 @@ class Offsets(_Blocking[OffsetsClient]):
     """The blocking version of `ottla.client.OffsetsClient`."""
 
     list_offsets = _blocking(OffsetsClient.list_offsets)
+    offsets_for_times = _blocking(OffsetsClient.offsets_for_times)
     list_offsets_with_retries = _blocking(OffsetsClient.list_offsets_with_retries)
     list_offsets_once = _blocking(OffsetsClient.list_offsets_once)
     committed = _blocking(OffsetsClient.committed)

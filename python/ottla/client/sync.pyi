@@ -495,6 +495,8 @@ class Consumer(Generic[K, V]):
     def seek_to_time(self, timestamp_ms: int, partitions: Collection[TopicPartition] | None = None) -> None:
         """Seek to the first record at or after a timestamp, or to the end if all are older (KIP-79).
 
+        Transaction markers do not count as records. With `read_committed`, aborted records do not either.
+
         Args:
             timestamp_ms: Unix milliseconds.
             partitions: The default is all assigned partitions.
@@ -1121,6 +1123,8 @@ class Offsets:
     ) -> dict[TopicPartition, ListedOffset]:
         """Find the first offset at or after a timestamp in each partition (ListOffsets, KIP-79).
 
+        The offset may be that of a transaction marker or of an aborted record. `offsets_for_times` skips those.
+
         Args:
             timestamps: By partition: Unix milliseconds, `EARLIEST`, `LATEST` or `MAX_TIMESTAMP` (KIP-734).
             read_committed: Treat the last stable offset as the end of the log.
@@ -1130,6 +1134,24 @@ class Offsets:
 
         Raises:
             KafkaError: A lookup failed, or retries ran out. `errors` has the error of each partition.
+        """
+    def offsets_for_times(
+        self, timestamps: Mapping[TopicPartition, int], *, read_committed: bool = False
+    ) -> dict[TopicPartition, int]:
+        """Find the first record at or after a timestamp in each partition.
+
+        ListOffsets also matches transaction markers, which have the broker's time and may precede many older records.
+        This call reads on from its result, so it needs Read on the topics.
+
+        Args:
+            timestamps: By partition: Unix milliseconds.
+            read_committed: Skip aborted records, and treat the last stable offset as the end of the log.
+
+        Returns:
+            By partition, the record's offset, or the end of the log if every record is older.
+
+        Raises:
+            KafkaError: A lookup failed, or retries ran out.
         """
     def list_offsets_with_retries(
         self, timestamps: Mapping[TopicPartition, int], *, retry_timeout_ms: int

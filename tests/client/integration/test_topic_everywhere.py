@@ -110,6 +110,7 @@ def administration(broker: Any) -> None:
     admin.configs.alter(ResourceType.TOPIC, ORDERS, {"retention.ms": "-1"})
     assert admin.configs.describe(ResourceType.TOPIC, ORDERS, keys=["retention.ms"])[0].value == "-1"
     assert admin.offsets.list_offsets({FIRST: LATEST})
+    assert admin.offsets.offsets_for_times({FIRST: 0})
     assert admin.offsets.list_offsets_once({FIRST: LATEST}, read_committed=False)
     assert admin.offsets.list_offsets_with_retries({FIRST: LATEST}, retry_timeout_ms=30_000)
     admin.offsets.commit("other", {FIRST: OffsetAndMetadata(1)})

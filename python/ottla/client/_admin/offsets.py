@@ -40,6 +40,8 @@ LATEST: Final = -1
 EARLIEST: Final = -2
 MAX_TIMESTAMP: Final = -3
 
+SEARCHES_MAX: Final = 8
+"""The number of partitions that `offsets_for_times` reads concurrently."""
 OFFSET_COMMIT_VERSION_MAX = 9
 OFFSET_FETCH_VERSION_MAX = 9
 """The last version that identifies topics by name."""
@@ -68,6 +70,8 @@ class OffsetsClient:
     ) -> dict[TopicPartition, ListedOffset]:
         """Find the first offset at or after a timestamp in each partition (ListOffsets, KIP-79).
 
+        The offset may be that of a transaction marker or of an aborted record. `offsets_for_times` skips those.
+
         Args:
             timestamps: By partition: Unix milliseconds, `EARLIEST`, `LATEST` or `MAX_TIMESTAMP` (KIP-734).
             read_committed: Treat the last stable offset as the end of the log.
@@ -86,6 +90,52 @@ class OffsetsClient:
             return found
 
         return await self._network.retrying(once) if timestamps else {}
+
+    async def offsets_for_times(
+        self, timestamps: Mapping[TopicPartition, int], *, read_committed: bool = False
+    ) -> dict[TopicPartition, int]:
+        """Find the first record at or after a timestamp in each partition.
+
+        ListOffsets also matches transaction markers, which have the broker's time and may precede many older records.
+        This call reads on from its result, so it needs Read on the topics.
+
+        Args:
+            timestamps: By partition: Unix milliseconds.
+            read_committed: Skip aborted records, and treat the last stable offset as the end of the log.
+
+        Returns:
+            By partition, the record's offset, or the end of the log if every record is older.
+
+        Raises:
+            KafkaError: A lookup failed, or retries ran out.
+        """
+        from ottla.client._network.peek import first_record_at  # an admin client rarely needs the Fetch messages
+
+        # ListOffsets gives negative timestamps other meanings.
+        times_ms = {partition: max(timestamp, 0) for partition, timestamp in timestamps.items()}
+        # The ends come first, so that a record that arrives between the two lookups is not skipped.
+        ends = await self.list_offsets(dict.fromkeys(times_ms, LATEST), read_committed=read_committed)
+        starts = await self.list_offsets(times_ms, read_committed=read_committed)
+        found = {partition: end.offset for partition, end in ends.items()}
+        failed: dict[TopicPartition, KafkaError] = {}
+        waiting = (partition for partition, start in starts.items() if start.offset >= 0)
+
+        async def search() -> None:
+            for at in waiting:
+                offsets = range(starts[at].offset, ends[at].offset)
+                try:
+                    found[at] = await first_record_at(
+                        self._network, at, offsets, times_ms[at], read_committed=read_committed
+                    )
+                except KafkaError as error:
+                    failed[at] = error
+                    searches.cancel_scope.cancel()
+
+        async with anyio.create_task_group() as searches:
+            for _ in range(min(len(starts), SEARCHES_MAX)):
+                searches.start_soon(search)
+        raise_each(failed)
+        return found
 
     async def list_offsets_with_retries(
         self, timestamps: Mapping[TopicPartition, int], *, retry_timeout_ms: int

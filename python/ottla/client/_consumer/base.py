@@ -149,6 +149,8 @@ class ConsumerBase(Client):
     async def seek_to_time(self, timestamp_ms: int, partitions: Collection[TopicPartition] | None = None) -> None:
         """Seek to the first record at or after a timestamp, or to the end if all are older (KIP-79).
 
+        Transaction markers do not count as records. With `read_committed`, aborted records do not either.
+
         Args:
             timestamp_ms: Unix milliseconds.
             partitions: The default is all assigned partitions.
@@ -157,8 +159,10 @@ class ConsumerBase(Client):
             KafkaError: The offsets could not be looked up.
             KeyError: A partition is not assigned.
         """
-        found = await self._list_offsets(timestamp_ms, partitions)
-        found |= await self._list_offsets(LATEST, [at for at, offset in found.items() if offset < 0])
+        if timestamp_ms in (EARLIEST, LATEST):
+            found = await self._list_offsets(timestamp_ms, partitions)
+        else:
+            found = await self._offsets_for_time(timestamp_ms, partitions)
         for partition, offset in found.items():
             self.seek(partition, offset)
 
@@ -202,6 +206,15 @@ class ConsumerBase(Client):
             timestamps, read_committed=self._options.fetch.read_committed
         )
         return {at: listed.offset for at, listed in found.items()}
+
+    @on_client_thread
+    async def _offsets_for_time(
+        self, timestamp_ms: int, partitions: Collection[TopicPartition] | None
+    ) -> dict[TopicPartition, int]:
+        chosen = topic_partitions(self._subscription.partitions if partitions is None else partitions)
+        return await self._open_reader.offsets.offsets_for_times(
+            dict.fromkeys(chosen, timestamp_ms), read_committed=self._options.fetch.read_committed
+        )
 
     @locked
     def pause(self, *partitions: TopicPartition) -> None:

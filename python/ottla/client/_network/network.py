@@ -326,7 +326,14 @@ class Network:
             _explain_denial.reset(before)
 
     async def send(
-        self, node_id: int, api: ApiKey, message: Any, *, version_max: int | None = None, timeout_ms: int | None = None
+        self,
+        node_id: int,
+        api: ApiKey,
+        message: Any,
+        *,
+        version_max: int | None = None,
+        timeout_ms: int | None = None,
+        bypass_long_polls: bool = False,
     ) -> Any:
         """Send one request to one node, without retries.
 
@@ -336,6 +343,7 @@ class Network:
             message: The request.
             version_max: Upper bound for the negotiated version.
             timeout_ms: The default is `request_timeout_ms`, or a third of it for lookups in a cluster.
+            bypass_long_polls: Use the ordinary connection, so that a Fetch does not queue up behind a waiting one.
 
         Returns:
             The response. The caller checks its error codes.
@@ -345,16 +353,23 @@ class Network:
             KafkaError: Authentication failed, or the broker does not support the API.
             ClosedClient: The client is closed.
         """
-        response = await self._send(node_id, api, message, version_max, timeout_ms)
+        response = await self._send(node_id, api, message, version_max, timeout_ms, bypass_long_polls)
         _explain_denial.set(partial(self._denial, api, message, response))  # the calling task checks the error codes
         return response
 
     @on_client_thread
     async def _send(
-        self, node_id: int, api: ApiKey, message: Any, version_max: int | None, timeout_ms: int | None
+        self,
+        node_id: int,
+        api: ApiKey,
+        message: Any,
+        version_max: int | None,
+        timeout_ms: int | None,
+        bypass_long_polls: bool,
     ) -> Any:
         self._check_open()
-        connection = self.ready(node_id, api) or await self.connection(node_id, api)
+        dedicated_to = None if bypass_long_polls else api
+        connection = self.ready(node_id, dedicated_to) or await self.connection(node_id, dedicated_to)
         return await await_response(
             partial(self.submit, connection, node_id, api, message, version_max=version_max, timeout_ms=timeout_ms)
         )

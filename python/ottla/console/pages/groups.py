@@ -73,8 +73,8 @@ async def _targets(site: Site, lags: Sequence[PartitionLag], to: str) -> list[in
         return [int(to) + ((lag.committed or lag.log_start_offset) if to[0] in "+-" else 0) for lag in lags]
     time_ms = parse_time(to, now_ms())
     async with site.request_slot():
-        found = await site.admin.offsets.list_offsets({lag.partition: time_ms for lag in lags})
-    return [offset if (offset := found[lag.partition].offset) >= 0 else lag.log_end_offset for lag in lags]
+        found = await site.admin.offsets.offsets_for_times({lag.partition: time_ms for lag in lags})
+    return [found[lag.partition] for lag in lags]
 
 
 async def reset(site: Site, request: Request) -> Response:

@@ -22,7 +22,7 @@ from ottla._schemas.lookup import Schemas
 from ottla.client import EARLIEST, LATEST, ConsumerRecord, SecuritySettings
 from ottla.client.lowlevel import list_offsets
 from ottla.console.decoding import Decoder
-from ottla.console.filters import BadInput, parse_filter, parse_time
+from ottla.console.filters import BadInput, Filter, parse_filter, parse_time
 from ottla.console.markup import text_of
 from ottla.console.messages import search
 from ottla.console.pages.topics import topic_named
@@ -63,16 +63,32 @@ def _parse_cursor(topic: str, text: str) -> dict[TopicPartition, int]:
     return {TopicPartition(topic, int(i)): int(at) for i, at in re.findall(r"([0-9]{1,9})\.([0-9]{1,18})", text)}
 
 
-async def _narrowed(site: Site, ranges: Ranges, start: str, cursor: Mapping[TopicPartition, int]) -> Ranges:
+def _start_time_ms(start: str, query: Mapping[str, str]) -> int | None:
+    """Return the time that the `from` parameter names, if it names one. May raise `BadInput`."""
+    if start in ("latest", "earliest") or (start.isdecimal() and len(start) < 19):
+        return None
+    if "cursor" in query and "from_ms" in query:  # a time such as -15m must not move from page to page
+        return integer(query, "from_ms", 0, bits=62)
+    return parse_time(start, now_ms())
+
+
+def _not_before(from_ms: int, matches: Filter) -> Filter:
+    """Older records can follow the offset of a time, because it may be a transaction marker's or out of order."""
+    return lambda record: record.timestamp_ms >= from_ms and matches(record)
+
+
+async def _narrowed(
+    site: Site, ranges: Ranges, start: str, from_ms: int | None, cursor: Mapping[TopicPartition, int]
+) -> Ranges:
     """Restrict the ranges to the `from` parameter, or to the `cursor` of the previous page."""
     if start == "latest":
         return {p: range(r.start, min(r.stop, cursor.get(p, 0))) for p, r in ranges.items()} if cursor else ranges
     if cursor:
         firsts = cursor
-    elif start == "earliest" or (start.isdecimal() and len(start) < 19):
+    elif from_ms is None:
         firsts = dict.fromkeys(ranges, 0 if start == "earliest" else int(start))
     else:
-        listed = await list_offsets(site.admin.network, ranges, parse_time(start, now_ms()))
+        listed = await list_offsets(site.admin.network, ranges, from_ms)
         firsts = {partition: found.offset for partition, found in listed.items() if found.offset >= 0}
     return {p: range(max(r.start, firsts[p]), r.stop) for p, r in ranges.items() if p in firsts}
 
@@ -93,9 +109,11 @@ async def _messages(site: Site, request: Request, topic: TopicState) -> Response
     matches, start = parse_filter(query.get("where", "")), query.get("from", "").strip() or "latest"
     backwards, committed, index = start == "latest", "committed" in query, integer(query, "partition", -1)
     tail = _parse_cursor(name, query.get("tail", ""))
+    if (from_ms := _start_time_ms(start, query)) is not None:
+        matches = _not_before(from_ms, matches)
     async with site.request_slot():
         whole = await ranges_of(site, topic, index, read_committed=committed)
-        ranges = await _narrowed(site, whole, start, _parse_cursor(name, query.get("cursor", "")))
+        ranges = await _narrowed(site, whole, start, from_ms, _parse_cursor(name, query.get("cursor", "")))
         ranges = {p: range(max(r.start, tail.get(p, 0)), r.stop) for p, r in ranges.items()}
         limit = DOWNLOADED if "download" in query else SHOWN
         found = await search(
@@ -118,6 +136,7 @@ async def _messages(site: Site, request: Request, topic: TopicState) -> Response
         topic=topic,
         found=found,
         backwards=backwards,
+        from_ms=from_ms,
         unread=0 if index >= 0 else len(topic.view.partitions) - len(whole),
         left=sum(map(len, found.left.values())),
         cursor=_cursor({p: r.stop if backwards else r.start for p, r in found.left.items()}),
