@@ -18,7 +18,7 @@ from msgspec.structs import replace
 from ottla._common.fast_json import loads
 from ottla._schemas import stored
 from ottla._schemas.arrow import array_of, arrow_type, resolved, resolved_fields, struct_of
-from ottla._schemas.cells import Budget, row_bytes
+from ottla._schemas.cells import Budget, is_json_text, row_bytes
 from ottla._schemas.codec import Codec
 from ottla._schemas.extension import extended, grafted, has_clocks, nanos_fields, with_nanos_apart
 from ottla._schemas.framing import ID_HEADERS, SchemaId, framed, is_framed, split_id
@@ -28,6 +28,7 @@ from ottla._schemas.resolution import (
     branch_for,
     branches_of,
     counterparts,
+    flattened,
     has_columns,
     is_tagged,
     row_type,
@@ -64,6 +65,7 @@ def decode(
     Raises:
         ValueError: A payload is invalid or does not fit, or the columns would be too large for one batch.
     """
+    reader = flattened(reader)
     row = row_type(reader)
     row = replace(row, fields=tuple(field for field in row.fields if columns is None or field.name in columns))
     budget = Budget(EXPANDED_BYTES_MAX + 16 * payloads.nbytes)
@@ -168,7 +170,8 @@ def by_writer(codec: Codec | Type, payloads: Any) -> Iterator[tuple[Type, bytes,
         return payload[: read_indexes(payload)[1]]
 
     for indexes, positions, group in _groups(payloads, indexes_of):
-        yield codec if isinstance(codec, Type) else codec.type_of(indexes), indexes, positions, group
+        writer = codec if isinstance(codec, Type) else codec.type_of(indexes)
+        yield flattened(writer), indexes, positions, group
 
 
 def _only(record: Type, names: Iterable[str]) -> Type:
@@ -277,6 +280,8 @@ class _Source:
             whole = self._strict or (codec is not None and self._is_checked)
             wanted = row_type(reader) if whole else _only(row_type(reader), [field.name for field in row.fields])
             self.wanted = _as_stored(row_type(writer), wanted, self._strict)
+        elif self._format == "JSON" and codec is not None and is_json_text(reader):
+            self.wanted = reader  # the text keeps what the writer's type does not declare
         elif writer.kind == "record" and has_columns(reader):
             fields = _version(writer, reader, row)[1]
             read = counterparts(fields, writer := grafted(writer, reader))

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping
+from functools import partial, reduce
 from typing import Any, Final
 
 from msgspec import UNSET
 from msgspec.structs import replace
 
 from ottla._schemas.logical import LOGICAL, logical_type
-from ottla._schemas.resolution import has_columns, row_type
+from ottla._schemas.resolution import fields_of_all, flattened
 from ottla._schemas.types import ANY, Expansion, Field, Kind, Type, annotated, expanded, union_of
 
 _SCALARS: Final[Mapping[str, Kind]] = {"boolean": "boolean", "integer": "long", "number": "double", "string": "string"}
@@ -67,6 +68,9 @@ class _Translation:
             bare = [part for part in members if isinstance(part, dict) and "properties" not in part]
             parts = [self.type_of(one, inner, "") for part in bare for one in _conditional(part)]
             return _with_alternatives(_combined([self.type_of(part, inner, name) for part in members]), parts)
+        if "anyOf" in node and "oneOf" in node:
+            own = {key: part for key, part in node.items() if key != "anyOf"}
+            return _combined([self.type_of(own, inner, name), self.type_of({"anyOf": node["anyOf"]}, inner, "")])
         kinds = node.get("type")
         branches = node.get("anyOf") or node.get("oneOf")
         conditional = _conditional(node)
@@ -79,7 +83,8 @@ class _Translation:
             parts = [self.type_of(branch, inner, "") for branch in rest]
             if len(parts) == 1 and parts[0].kind == "any":  # keeps its title
                 return parts[0]
-            return union_of(parts, nullable=len(rest) < len(branches))
+            choice = union_of(parts, nullable=len(rest) < len(branches))
+            return _with_alternatives(choice, [self.type_of(part, inner, "") for part in conditional])
         if kinds is None:
             values = [node["const"]] if "const" in node else node.get("enum", ())
             kinds = list(dict.fromkeys(_JSON_TYPES.get(type(value), "any") for value in values))
@@ -146,25 +151,38 @@ def _is_unsigned(node: Mapping[str, Any]) -> bool:
 def _combined(parts: list[Type]) -> Type:
     """Return the type of a value that has all these types."""
     known = [part for part in parts if part.kind != "any"]
-    if len(known) > 1 and all(part.kind == "record" for part in known):
-        fields = {f.name: f for part in known for f in part.fields}
-        fields |= {f.name: f for part in known for f in part.fields if f.type.kind != "any"}
-        return replace(known[0], fields=tuple(fields.values()))
-    if len(known) > 1 and all(map(has_columns, known)):
-        return _combined(list(map(row_type, known)))
+    records = list(map(flattened, known))
+    if len(known) > 1 and all(part.kind == "record" for part in records):
+        return reduce(partial(_joined, is_conditional=False), records)
     return known[0] if known else ANY
 
 
 def _with_alternatives(own: Type, alternatives: list[Type]) -> Type:
     """Add the fields that only some values of a record have."""
-    records = tuple(row_type(part) for part in alternatives if has_columns(part))
-    if own.kind != "record" or not records:
+    fields = fields_of_all(part for part in map(flattened, alternatives) if part.kind == "record")
+    record = flattened(own)
+    if record.kind != "record" or not fields:
         return own
-    fields = {field.name: field for field in own.fields}
-    for field in row_type(Type("union", parts=records)).fields:
-        if field.name not in fields or fields[field.name].type.kind == "any":
-            fields[field.name] = field
-    return replace(own, fields=tuple(fields.values()))
+    return _joined(record, Type("record", fields=fields), is_conditional=True)
+
+
+def _joined(own: Type, other: Type, *, is_conditional: bool) -> Type:
+    """Add what another subschema says about the same value. A conditional one cannot narrow a scalar's type."""
+    if own.kind == other.kind == "record":
+        fields = {field.name: field for field in own.fields}
+        for field in other.fields:
+            known = fields.get(field.name)
+            if known is None:
+                fields[field.name] = field
+            elif field.type.kind != "any":
+                type_ = _joined(known.type, field.type, is_conditional=is_conditional)
+                fields[field.name] = replace(known if is_conditional else field, type=type_)
+        return replace(own, fields=tuple(fields.values()))
+    if own.kind == other.kind in ("array", "map"):
+        return replace(own, parts=(_joined(own.parts[0], other.parts[0], is_conditional=is_conditional),))
+    if own.kind == "any":
+        return other
+    return own if is_conditional or other.kind == "any" else other
 
 
 def _of_connect(name: Any, parameters: Any) -> Type | None:

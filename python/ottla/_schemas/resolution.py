@@ -5,11 +5,12 @@ The rules are those of "Schema Resolution" in Avro's specification, and of "Upda
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Final
 
 from msgspec.structs import replace
 
-from ottla._schemas.logical import logical_type
+from ottla._schemas.logical import LOGICAL, logical_type
 from ottla._schemas.types import ANY, Field, Kind, Type
 from ottla._schemas.values import Mismatch
 
@@ -163,10 +164,21 @@ def unnumbered(record: Type) -> Type:
 
 
 def has_columns(type_: Type) -> bool:
-    """Return whether a value of this type is a row, instead of the single column `value`."""
-    if type_.kind == "union":
+    """Return whether a value of this type is a row, instead of the single column `value`. See also `flattened`."""
+    if is_tagged(type_):
         return all(part.kind == "record" for part in type_.parts)
     return logical_type(type_).kind == "record" and bool(type_.fields)
+
+
+def flattened(type_: Type) -> Type:
+    """Return a JSON Schema's choice between objects as one record with the fields of all, and other types unchanged.
+
+    JSON does not name its branch, so a table reads each value as that record. This applies only to the whole value of
+    a record. A choice in a field is JSON text.
+    """
+    if type_.kind != "union" or is_tagged(type_) or any(part.kind != "record" for part in type_.parts):
+        return type_
+    return Type("record", type_.nullable, fields=fields_of_all(type_.parts))
 
 
 def row_type(type_: Type) -> Type:
@@ -175,10 +187,39 @@ def row_type(type_: Type) -> Type:
         return Type("record", fields=(Field("value", type_),))
     if type_.kind == "record":
         return type_
+    fields = fields_of_all(type_.parts)
+    if not any(field.name == BRANCH for field in fields):
+        fields += (Field(BRANCH, Type("string", nullable=True)),)
+    return Type("record", type_.nullable, fields=fields)
+
+
+def fields_of_all(alternatives: Iterable[Type]) -> tuple[Field, ...]:
+    """Return the fields of alternative records. They have no defaults, which would show in the other records' rows."""
     types: dict[str, Type] = {}
-    for field in (field for part in type_.parts for field in part.fields):
-        types[field.name] = merged(types.get(field.name, field.type), field.type)
-    if is_tagged(type_):
-        types.setdefault(BRANCH, Type("string"))
-    fields = (Field(name, replace(part, nullable=True)) for name, part in types.items())
-    return Type("record", type_.nullable, fields=tuple(fields))
+    for record in alternatives:
+        for field in record.fields:
+            types[field.name] = _either(types.get(field.name, field.type), field.type)
+    return tuple(Field(name, replace(type_, nullable=True)) for name, type_ in types.items())
+
+
+def _either(one: Type, other: Type) -> Type:
+    """Return the type of a field that two alternatives have. Unlike in `merged`, neither is a version of the other."""
+    nullable = one.nullable or other.nullable
+    if replace(one, nullable=nullable) == replace(other, nullable=nullable):
+        return replace(one, nullable=nullable)
+    if _stored_form(one) != _stored_form(other):
+        return ANY
+    if one.kind == other.kind == "record" and logical_type(one) is one:
+        return replace(other, nullable=nullable, fields=fields_of_all((one, other)))
+    if one.kind == other.kind in ("array", "map"):
+        return replace(other, nullable=nullable, parts=(_either(one.parts[0], other.parts[0]),))
+    found = merged(one, other)
+    # Without its `wire`, a double rejects a large integer, which Avro's promotion would round.
+    return replace(found, wire="") if found.kind == "double" else found
+
+
+def _stored_form(type_: Type) -> tuple[str, int] | None:
+    """Return what a number or a text of one of Connect's logical types stands for: the type's name and its scale."""
+    if type_.connect_name not in LOGICAL:
+        return None
+    return type_.connect_name, logical_type(type_).scale

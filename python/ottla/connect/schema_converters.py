@@ -21,6 +21,7 @@ from ottla._schemas.extension import extended
 from ottla._schemas.framing import SchemaId, split_id, with_id
 from ottla._schemas.history import Histories
 from ottla._schemas.lookup import CACHED_MAX, codec_of
+from ottla._schemas.resolution import flattened
 from ottla._schemas.sizes import size_check
 from ottla._schemas.subjects import subject_for
 from ottla._schemas.types import ANY, Type
@@ -250,14 +251,15 @@ class SchemaConverter:
 
         def read(payload: bytes) -> tuple[Schema | None, Any]:
             value, type_ = decode(payload), codec.type_of(payload)
-            form = forms.get(type_.name) or forms.setdefault(type_.name, _Form(type_, is_json))
+            form = forms.get(type_.name) or forms.setdefault(type_.name, _Form(flattened(type_), is_json))
             form.spend(value, budget := Budget())
             self.poll.expanded_bytes += budget.spent
             try:
                 return form.schema, form.convert(value)
             except Mismatch:
                 is_full = width_of(form.type) > width_of(type_) + INFERRED_MAX
-                wider = extended(type_ if is_full else form.type, [value], undeclared=is_json, nanos=False)
+                known = flattened(type_) if is_full else form.type
+                wider = extended(known, [value], undeclared=is_json, nanos=False)
                 if wider == form.type:
                     raise
             made = (form := _Form(wider, is_json)).convert(value)

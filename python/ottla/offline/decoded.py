@@ -29,7 +29,7 @@ from ottla._schemas.json_types import type_of_envelope
 from ottla._schemas.logical import LOGICAL
 from ottla._schemas.lookup import Schemas
 from ottla._schemas.pending import RegistryUnavailable
-from ottla._schemas.resolution import branch_for, branches_of, has_columns, merged, row_type
+from ottla._schemas.resolution import branch_for, branches_of, flattened, has_columns, merged, row_type
 from ottla._schemas.subjects import subject_for
 from ottla._schemas.types import ANY, NODES_MAX, NULL, Type
 from ottla._schemas.values import EXPANDED_BYTES_MAX, TooFine, to_text, width_of
@@ -227,7 +227,7 @@ class Rows:
                 found = _writers(self._codec, batches) + found
         if codec is None:
             return _merged(found)
-        if not has_columns(latest := codec.type) or not found:
+        if not has_columns(latest := flattened(codec.type)) or not found:
             return latest
         if not latest.wire:  # a JSON Schema has only its title as a name
             others = [one for one in found if one.fields and one.connect_name not in ("", latest.connect_name)]

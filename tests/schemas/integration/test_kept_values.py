@@ -65,7 +65,8 @@ class Topic:
         httpx.put(f"{self.url}/config/{self.subject}", json={"compatibility": "NONE"}).raise_for_status()
 
     def register(self, schema: Any) -> int:
-        kind = "PROTOBUF" if isinstance(schema, str) else "AVRO" if "fields" in schema else "JSON"
+        is_avro = isinstance(schema, list) or "fields" in schema
+        kind = "PROTOBUF" if isinstance(schema, str) else "AVRO" if is_avro else "JSON"
         text = f'syntax = "proto3"; {schema}' if isinstance(schema, str) else json.dumps(schema)
         return self.schemas.run(self.schemas.registry().schema_id(self.subject, text, kind, register=True))
 

@@ -20,7 +20,7 @@ from msgspec import UNSET
 from ottla._schemas import types
 from ottla._schemas.cells import Undeclared
 from ottla._schemas.logical import LOGICAL, Nanos, logical_type, reader_of, writer_of
-from ottla._schemas.resolution import BRANCH, has_columns, is_tagged, row_type
+from ottla._schemas.resolution import BRANCH, flattened, has_columns, is_tagged, row_type
 from ottla._schemas.types import ANY, MS, US, Kind, Type, annotated, branch_names
 from ottla._schemas.values import Convert, Converter, Mismatch, TooFine, nullable, to_json
 from ottla.connect.schema import (
@@ -141,13 +141,11 @@ def connect_form(type_: Type, *, is_json: bool) -> tuple[Schema | None, Convert 
     """
     if type_.kind == "any":
         return None, None
-    if type_.kind != "union" or not has_columns(type_):
-        schema, convert = _form(type_, is_json)
+    if not is_tagged(type_) or not has_columns(type_):
+        schema, convert = _form(flattened(type_), is_json)
         return schema, convert and nullable(convert)
     (schema, convert), names = _form(row_type(type_), is_json), _branches(type_)
     blank, finish = dict.fromkeys(schema.field_schemas), nullable(convert)
-    if not is_tagged(type_):
-        return schema, finish
     return schema, nullable(lambda value: finish(blank | {BRANCH: names[value[0]]} | value[1]))
 
 
