@@ -153,6 +153,18 @@ class Model:
         return None if (others := self._pydantic.read_names()) is None else names | others
 
     @cached_property
+    def field_names(self) -> tuple[str, ...]:
+        """The names by which `from_plain` takes the declared fields of the class, or of the classes of a union."""
+        records = self.type.parts if self.type.kind == "union" else (self.type,)
+        names = [field.name for record in records for field in record.fields]
+        if self._pydantic is not None and names:
+            names += sorted(self._pydantic.read_names() or ())
+            config = getattr(self.kind, "model_config", {})
+            if config.get("populate_by_name") or config.get("validate_by_name"):
+                names += self.kind.model_fields
+        return tuple(dict.fromkeys(names))
+
+    @cached_property
     def type(self) -> Type:
         return type_of_json_schema(json.loads(json.dumps(self._document), object_hook=_marked), has_binary=True)
 

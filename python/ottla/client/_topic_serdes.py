@@ -203,15 +203,11 @@ def row_type(kind: Any) -> Any:
     return dict if kind is Change else get_args(kind)[0] if get_origin(kind) is Change else None
 
 
-def _model(kind: Any) -> Model:
+def model_of(kind: Any) -> Model:
+    """Return the model of a declared type. Every `dict` is untyped."""
     from ottla._schemas.models import Model
 
     return Model(dict if get_origin(kind) is dict else kind)
-
-
-def from_plain(kind: Any) -> Callable[[Any], Any]:
-    """Return the conversion of dicts, lists and scalars to a declared type."""
-    return (lambda value: value) if isinstance(kind, Serde) else _model(kind).from_plain
 
 
 @_cached
@@ -284,7 +280,7 @@ def _required(connect: Connect) -> Connect:
 @_cached
 def change_serde(row: Any, only_rows: bool) -> Serde[Any]:
     """Return the serde for `Change[row]`, or for the rows in it."""
-    if (model := _model(row)).kind is not dict and model.type.kind != "record":
+    if (model := model_of(row)).kind is not dict and model.type.kind != "record":
         raise TypeError(f"Change takes a class whose fields are columns, or dict, and got {model.name}")
 
     def bind(connect: Connect) -> Serde[Any]:
@@ -298,7 +294,7 @@ def captured_key_serde(kind: Any) -> Serde[Any]:
     """Return the serde for the keys of a captured table."""
     if kind is bytes:
         return _SCALARS[bytes]
-    model = _model(kind)
+    model = model_of(kind)
 
     def bind(connect: Connect) -> Serde[Any]:
         connect = functools.cache(connect)

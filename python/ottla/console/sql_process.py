@@ -121,8 +121,8 @@ def run(job: Job) -> Outcome:
 
 
 def _describe(session: Session, topics: list[str]) -> dict[str, Columns]:
+    from ottla._schemas.column_names import METADATA
     from ottla.errors import KafkaError
-    from ottla.offline.decoded import METADATA
 
     found, deadline_s = {}, time.monotonic() + DESCRIBING_S
     for topic in topics:

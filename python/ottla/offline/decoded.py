@@ -22,6 +22,7 @@ from ottla._schemas.arrow import arrow_type, type_of_arrow, values_of
 from ottla._schemas.batches import by_schema, decode, exact_json, gathered, sampled, with_ids, writer_types
 from ottla._schemas.cells import Budget, TooLarge, Undeclared
 from ottla._schemas.codec import Codec
+from ottla._schemas.column_names import METADATA, RAW, column_names
 from ottla._schemas.extension import grafted
 from ottla._schemas.framing import SchemaId, is_framed, split_id
 from ottla._schemas.inference import inferred
@@ -45,10 +46,6 @@ SAMPLE_BYTES_MAX: Final = 4 << 20
 SURVEY_BYTES_MAX: Final = 256 << 20
 """How much of a topic is searched for further kinds of records, if it may have several."""
 SCHEMAS_MAX: Final = 100
-METADATA: Final = {"_partition": "partition", "_offset": "offset", "_timestamp": "timestamp", "_key": "key"}
-"""The columns that follow those of the value, and their sources in a batch of undecoded records."""
-RAW: Final = {"_headers": "headers", "_value": "value"}
-"""More such columns, which only SQL has."""
 
 OnError = Callable[[ConsumerRecord, Exception], None]
 Batches = Callable[[], Iterator[Any]]
@@ -168,7 +165,7 @@ class Rows:
         self._is_inferred = columns is None
         fields = row_type(self._type).fields
         names = [field.name for field in fields]
-        self._fields = dict(zip(_column_names(names) if columns is None else names, fields, strict=True))
+        self._fields = dict(zip(column_names(names) if columns is None else names, fields, strict=True))
         self._columns = columns or pa.schema([(name, arrow_type(f.type)) for name, f in self._fields.items()])
 
     def _find_type(self, values: list[bytes]) -> tuple[Type, Callable[..., Any]]:
@@ -347,20 +344,6 @@ class Rows:
         (row,) = batch.slice(0, 1).drop_columns("timestamp").to_pylist()
         headers = [(header["key"], header["value"]) for header in row.pop("headers") or ()]
         return ConsumerRecord(topic=self._topic, timestamp_ms=batch["timestamp"][0].value or -1, headers=headers, **row)
-
-
-def _column_names(fields: list[str]) -> list[str]:
-    """Rename the fields that have a reserved name, or a NUL, at which Arrow's C interface ends a name."""
-    taken, found = {name.lower() for name in (*fields, *METADATA, *RAW)}, []
-    counts: dict[str, int] = {}
-    for field in fields:
-        name = stem = f"value{field}" if field.lower() in METADATA or field.lower() in RAW else field.replace("\0", "_")
-        while stem != field and name.lower() in taken:
-            counts[stem] = counts.get(stem, 0) + 1
-            name = f"{stem}_{counts[stem]}"
-        taken.add(name.lower())
-        found.append(name)
-    return found
 
 
 def _has_nul(type_: Type) -> bool:

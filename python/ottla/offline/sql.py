@@ -21,13 +21,14 @@ import pyarrow.dataset as ds
 from ottla._common.platform import usable_processors
 from ottla._common.topic_partition import TopicPartition
 from ottla._common.topics import is_service_topic
+from ottla._schemas.column_names import METADATA, RAW
 from ottla._schemas.lookup import Schemas
 from ottla._schemas.values import to_json
 from ottla.client import EARLIEST, LATEST
 from ottla.client._consumer.arrow import record_batch
 from ottla.client.sync import Admin
 from ottla.errors import ErrorCode, KafkaError
-from ottla.offline.decoded import METADATA, RAW, SAMPLE_RECORDS, OnError, Rows, sample_of
+from ottla.offline.decoded import SAMPLE_RECORDS, OnError, Rows, sample_of
 from ottla.offline.pushdown import ALL_TIMES_MS, Bounds
 from ottla.offline.scan import READ_BYTES, Scan
 

@@ -1,25 +1,18 @@
 """Records as columns: batches of Apache Arrow, which Polars, DuckDB, pandas and pyarrow take without copying.
 
-Rust builds the columns and exports them through the Arrow C data interface. Columns of JSON values and `send_arrow`
-need pyarrow (`pip install ottla[arrow]`).
+Rust builds the columns and exports them through the Arrow C data interface. Columns of JSON values need
+pyarrow (`pip install ottla[arrow]`).
 """
 
 from __future__ import annotations
 
-import base64
 import functools
-import json
 import re
-from collections.abc import Iterator
-from datetime import UTC, datetime
 from importlib.util import find_spec
 from typing import Any, Final
 
 from ottla._common.extras import needs_extra
 from ottla._native import ConsumerRecord, RecordSlice
-from ottla.client._records import ProducerRecord
-from ottla.client._topic import Topic
-from ottla.client._topic_serdes import from_plain
 
 BATCH_RECORDS: Final = 10_000
 _NO_OBJECT: Final = re.compile(rb"\n(?![ \t\r]*\{|\Z)")
@@ -83,46 +76,3 @@ def longest_valid(raw: RecordSlice, schema: Any) -> tuple[Any, list[ConsumerReco
             raw, rest = RecordSlice(records[:half]), records[half:] + rest
             if not half:
                 return None, rest, error
-
-
-def producer_records(data: Any, topic: str | None) -> Iterator[object]:
-    """Yield the records of any Arrow table, batch or stream; see `Producer.send_arrow`."""
-    pa = load_pyarrow()
-    to_value, to_key = map(from_plain, topic._declared[:2]) if type(topic) is Topic else (_bytes, _bytes)
-    batches = pa.RecordBatchReader.from_stream(data) if hasattr(data, "__arrow_c_stream__") else [pa.record_batch(data)]
-    for batch in batches:
-        names = set(batch.schema.names)
-        if type(topic) is not Topic and topic is not None and names in ({"value"}, {"key", "value"}):
-            values = map(_bytes, batch.column("value").to_pylist())
-            yield from (
-                zip(map(_bytes, batch.column("key").to_pylist()), values, strict=True) if "key" in names else values
-            )
-            continue
-        of_value = names - {"key", "partition", "timestamp", "headers", "topic"}
-        for row in batch.to_pylist():
-            value, key = row["value"] if "value" in names else {n: row[n] for n in row if n in of_value}, row.get("key")
-            timestamp = row.get("timestamp")
-            yield ProducerRecord(
-                None if value is None else to_value(value),
-                key=None if key is None else to_key(key),
-                topic=row.get("topic") or topic,
-                partition=row.get("partition"),
-                headers=[(header["key"], _bytes(header["value"])) for header in row.get("headers") or ()],
-                timestamp_ms=timestamp if timestamp is None or isinstance(timestamp, int) else _ms(timestamp),
-            )
-
-
-def _bytes(value: Any) -> bytes | None:
-    if value is None or isinstance(value, bytes):
-        return value
-    return (json.dumps(value, default=_as_text) if isinstance(value, dict | list) else str(value)).encode()
-
-
-def _as_text(value: object) -> str:
-    """Convert a value that JSON lacks to text. Bytes become Base64, as in Kafka Connect."""
-    return base64.b64encode(value).decode() if isinstance(value, bytes) else str(value)
-
-
-def _ms(timestamp: datetime) -> int:
-    """Return Unix milliseconds. A naive timestamp is treated as UTC, as in Arrow."""
-    return round(timestamp.replace(tzinfo=timestamp.tzinfo or UTC).timestamp() * 1000)
