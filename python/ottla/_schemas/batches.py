@@ -7,7 +7,7 @@ import logging
 from collections.abc import Callable, Collection, Iterable, Iterator
 from contextlib import suppress
 from decimal import Decimal
-from functools import partial
+from functools import cache, partial
 from typing import Any, Final
 
 import msgspec
@@ -38,10 +38,11 @@ from ottla._schemas.resolution import (
 from ottla._schemas.types import ANY, Field, Type, branch_names
 from ottla._schemas.values import EXPANDED_BYTES_MAX, Mismatch
 
-log = logging.getLogger("ottla.client")
+log = logging.getLogger("ottla.client.decoders")
 
 Part = tuple[Any, Any]
 """The ascending positions of some rows, or None for all rows, and their column."""
+_LIBRARIES: Final = {"AVRO": "pyruhvro", "JSON": "pyarrow", "PROTOBUF": "ptars"}
 _exact_json: Final = msgspec.json.Decoder(float_hook=Decimal).decode
 
 
@@ -295,38 +296,61 @@ class _Source:
         most_bytes += payloads.nbytes * _element_bytes(self.wanted) * (self._format == "JSON")
         if most_bytes > 2 * EXPANDED_BYTES_MAX and (half := len(payloads) // 2):
             return pa.concat_arrays([self.column(part, budget) for part in (payloads[:half], payloads[half:])])
-        found = self._at_once(payloads) if most_bytes <= 2 * EXPANDED_BYTES_MAX else None
-        if found is not None:
-            budget.spend(found.nbytes)
+        try:
+            found = self._at_once(payloads, most_bytes)
+        except stored.Undecided as reason:
+            # An invalid record raises its own error here, and is no reason for a warning.
+            found = self._one_by_one(payloads, budget)
+            log.debug("%s did not decode %d records", _LIBRARIES[self._format], len(payloads), exc_info=reason)
+            _warn_once(self._format, str(reason))
             return found
+        if found is None:
+            return self._one_by_one(payloads, budget)
+        budget.spend(found.nbytes)
+        return found
+
+    def _one_by_one(self, payloads: Any, budget: Budget) -> Any:
         budget.spend(len(payloads) * row_bytes(self.wanted))
         values = with_nanos_apart(map(self._read, payloads.to_pylist()), self.wanted)
         if self._is_row and not self.wanted.fields and not self._strict:
             return struct_of({}, pa.array([value is None for value in values]))
         return array_of(values, self.wanted, budget, strict=self._strict)
 
-    def _at_once(self, payloads: Any) -> Any:
-        try:
-            if self._format == "AVRO" and (self._is_row or self.wanted.kind != "record" or self.wanted.fields):
-                return stored.from_avro(payloads, self._writer, self.wanted)
-            if self._format == "PROTOBUF" and self._is_row:
-                return stored.from_protobuf(payloads, self.wanted)
-            if self._format != "JSON" or not self._is_row:
-                return None
-            found = stored.from_json(
-                payloads, self.wanted, strict=self._strict or (bool(self._codec) and self._is_checked)
-            )
-        except BaseException as error:
-            is_expected = isinstance(error, stored.Undecided | ValueError | pa.ArrowException | ImportError)
-            if not is_expected and type(error).__name__ != "PanicException":  # each Rust library has its own class
-                raise
-            log.debug("Decoding each record of a batch", exc_info=error)
+    def _at_once(self, payloads: Any, most_bytes: int) -> Any:
+        """Decode with the format's library, or raise `Undecided`. Return None for a value that has no columns."""
+        if not self._is_row and (self._format != "AVRO" or (self.wanted.kind == "record" and not self.wanted.fields)):
             return None
-        if self._codec is not None and (not self._is_checked or _has_forbidden_null(found, self.wanted)):
-            for payload in payloads.to_pylist():
+        if most_bytes > 2 * EXPANDED_BYTES_MAX:
+            raise stored.Undecided("a record could expand to too many bytes")
+        library = _LIBRARIES[self._format]
+        try:
+            found = self._by_library(payloads)
+        except BaseException as error:
+            is_panic = type(error).__name__ == "PanicException"  # each Rust library has its own class
+            if not (is_panic or isinstance(error, ValueError | pa.ArrowException)):
+                raise
+            # The text of the error can quote a value, and differs from batch to batch.
+            raise stored.Undecided(f"{type(error).__name__} for valid records, which the debug log shows") from error
+        if self._format == "JSON" and self._codec is not None:
+            is_valid = self._is_checked and not _has_forbidden_null(found, self.wanted)
+            for payload in () if is_valid else payloads.to_pylist():
                 self._codec.read(payload)
+        log.debug("%s decoded %d records", library, len(payloads))
         return found
+
+    def _by_library(self, payloads: Any) -> Any:
+        if self._format == "AVRO":
+            return stored.from_avro(payloads, self._writer, self.wanted)
+        if self._format == "PROTOBUF":
+            return stored.from_protobuf(payloads, self.wanted)
+        return stored.from_json(payloads, self.wanted, strict=self._strict or (bool(self._codec) and self._is_checked))
 
     def _read(self, payload: bytes) -> Any:
         value = None if self._codec is None else self._codec.read_branches(self._indexes + payload)
         return exact_json(payload) if self._format == "JSON" else value
+
+
+@cache
+def _warn_once(format_: str, reason: str) -> None:
+    """Report a fallback once in this process. There are only a few different reasons."""
+    log.warning("Decoding records one by one, which is slower than with %s: %s", _LIBRARIES[format_], reason)

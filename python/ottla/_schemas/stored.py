@@ -10,6 +10,7 @@ import json
 from collections.abc import Iterator
 from contextlib import suppress
 from functools import reduce
+from importlib import import_module
 from itertools import count
 from typing import Any, Final
 
@@ -39,12 +40,21 @@ _MESSAGES: Final = {
 
 
 class Undecided(Exception):
-    """The libraries cannot be relied on for this schema or these payloads."""
+    """The libraries cannot be relied on for this schema or these payloads. The text says why, without any data."""
 
 
-def _require(condition: Any) -> None:
+def _require(condition: Any, otherwise: str) -> None:
     if not (pc.all(condition, min_count=0).as_py() if isinstance(condition, pa.Array) else condition):
-        raise Undecided
+        raise Undecided(otherwise)
+
+
+def _load(library: str) -> Any:
+    """Import a library that not every platform or extra has. An `ImportError` at any later time is a fault."""
+    try:
+        return import_module(library)
+    except ImportError as error:
+        advice = "The extras sql and iceberg install it on the platforms for which it has wheels"
+        raise Undecided(f"{library} cannot be imported ({error}). {advice}") from error
 
 
 def _followed_by(payloads: Any, end: bytes) -> Any:
@@ -54,14 +64,17 @@ def _followed_by(payloads: Any, end: bytes) -> Any:
 def from_json(payloads: Any, record: Type, *, strict: bool) -> Any:
     """Decode JSON objects. With `strict`, one with an unknown field is left to the codec."""
     # No JSON text has "}" before "{", so each payload is at least one whole object.
-    _require(pc.and_(pc.starts_with(payloads, "{"), pc.ends_with(payloads, "}")))
+    _require(
+        pc.and_(pc.starts_with(payloads, "{"), pc.ends_with(payloads, "}")),
+        "a value does not begin with { or end with }",
+    )
     lines = _followed_by(payloads, b"\n")
     lines = lines.buffers()[2][: pc.sum(pc.binary_length(lines)).as_py()]
     schema = pa.schema([(field.name, _json_type(field.type)) for field in record.fields])
     parse = pa.json.ParseOptions(explicit_schema=schema, unexpected_field_behavior="error" if strict else "ignore")
     read = pa.json.ReadOptions(block_size=lines.size + 1, use_threads=False)
     table = pa.json.read_json(pa.BufferReader(lines), read_options=read, parse_options=parse)
-    _require(table.num_rows == len(payloads))
+    _require(table.num_rows == len(payloads), "a value has several objects")
     table.validate(full=True)  # the reader does not check UTF-8
     children = {name: part.chunk(0) for name, part in zip(schema.names, table.combine_chunks().columns, strict=True)}
     return _record(struct_of(children, payloads.is_null()), record, "JSON")
@@ -83,12 +96,11 @@ def _json_type(type_: Type) -> Any:
 
 def from_avro(payloads: Any, writer: Type, wanted: Type) -> Any:
     """Decode Avro. `wanted` is `writer`, or has only some of its fields."""
-    import pyruhvro
-
+    pyruhvro = _load("pyruhvro")
     names = count()
     schema = _avro_record(names, _avro(writer, names), "long")
-    batch = pyruhvro.deserialize_array(_followed_by(payloads, _END).to_numpy(False).tolist(), json.dumps(schema))
-    _require(pc.equal(batch[1], _END_NUMBER))
+    batch = pyruhvro.deserialize_array(_followed_by(payloads, _END).to_pylist(), json.dumps(schema))
+    _require(pc.equal(batch[1], _END_NUMBER), "a value does not end with its payload")
     if wanted.kind != "record":
         return _column(batch[0], wanted, "AVRO")
     positions = {field.name: at for at, field in enumerate(writer.fields)}
@@ -103,7 +115,7 @@ def _avro_record(names: Iterator[int], *types: Any) -> dict[str, Any]:
 def _avro(type_: Type, names: Iterator[int]) -> Any:
     found: Any
     if type_.kind == "union":
-        _require(len(type_.parts) < 100)
+        _require(len(type_.parts) < 100, "a union has 100 branches or more")
         found = [_avro_record(names, _avro(part, names)) for part in type_.parts]
     elif type_.kind == "record":
         found = _avro_record(names, *([_avro(field.type, names) for field in type_.fields] or ["null"]))
@@ -111,21 +123,24 @@ def _avro(type_: Type, names: Iterator[int]) -> Any:
         element = _avro(type_.parts[0], names)
         found = {"type": "array", "items": element if type_.kind == "array" else _avro_record(names, "string", element)}
     else:  # pyruhvro has no bytes, but does not check strings. It does not check the range of an int either
-        _require(type_.wire not in ("", "fixed"))
+        _require(type_.wire not in ("", "fixed"), "the schema has a fixed, or a recursive or very large type")
         found = {"bytes": "string", "enum": "long", "int": "long"}.get(type_.wire, type_.wire)
     if type_.null_at is None:
         return found
     branches = found if type_.kind == "union" else [found]
-    _require(type_.null_at >= 0 or len(branches) > 1)
+    _require(type_.null_at >= 0 or len(branches) > 1, "a union has only one branch")
     return branches if type_.null_at < 0 else [*branches[: type_.null_at], "null", *branches[type_.null_at :]]
 
 
 def from_protobuf(payloads: Any, record: Type) -> Any:
     """Decode the given fields of Protobuf messages."""
-    import ptars
     from google.protobuf import descriptor_pb2, descriptor_pool
 
-    _require(pc.less_equal(pc.binary_length(payloads), MESSAGE_BYTES_MAX))
+    ptars = _load("ptars")
+    _require(
+        pc.less_equal(pc.binary_length(payloads), MESSAGE_BYTES_MAX),
+        f"a message has more than {MESSAGE_BYTES_MAX} bytes",
+    )
     file = descriptor_pb2.FileDescriptorProto(name="stored.proto", syntax="proto2")  # where each field has presence
     name = _message(file, record.fields or (Field("", Type("boolean", wire="bool"), number=2**29 - 1),))
     described = descriptor_pool.DescriptorPool().AddSerializedFile(file.SerializeToString())
@@ -147,7 +162,7 @@ def _message(file: Any, fields: tuple[Field, ...]) -> str:
             parts = Field("", type_.key or Type("string", wire="string"), number=1), Field("", type_.parts[0], number=2)
             made.type_name = _message(file, parts)
         elif type_.wire == "message":
-            _require(type_.fields or type_.kind in _MESSAGES)
+            _require(type_.fields or type_.kind in _MESSAGES, "a message has no fields")
             wires = enumerate(_MESSAGES.get(type_.kind, {}).values(), 1)
             made.type_name = _message(
                 file, type_.fields or tuple(Field("", Type("any", wire=wire), number=at) for at, wire in wires)
@@ -156,7 +171,10 @@ def _message(file: Any, fields: tuple[Field, ...]) -> str:
             inner = Type(type_.kind, wire=type_.name.removesuffix("Value"))
             made.type_name = _message(file, (Field("", inner, number=1),))
         else:
-            _require(type_.wire not in ("", "group"))
+            _require(
+                type_.wire not in ("", "group"),
+                "the schema has a group, or an untyped, recursive or very large message",
+            )
             made.type = made.Type.Value("TYPE_INT32" if type_.wire == "enum" else f"TYPE_{type_.wire.upper()}")
     return str(message.name)
 
@@ -168,23 +186,28 @@ def _child(array: Any, at: int) -> Any:
 
 def _record(array: Any, type_: Type, format: str, positions: list[int] | None = None) -> Any:
     children, oneofs, nanos = dict.fromkeys(f.name for f in type_.fields), dict[str, list[Any]](), nanos_fields(type_)
-    _require(format != "AVRO" or not nanos)
+    _require(format != "AVRO" or not nanos, "a time has nanoseconds")
     for at, field in zip(positions or count(), type_.fields, strict=False):
         if field.type.logical == NANOS:
-            _require(format != "JSON" or array.field(at).null_count == len(array))
+            _require(
+                format != "JSON" or array.field(at).null_count == len(array),
+                "a field has the name of a column for nanoseconds",
+            )
             continue
         child = _child(array, array.type.get_field_index(f"f{field.number}") if field.number else at)
         if field.name in nanos:
             child, children[nanos[field.name]] = _nanos_apart(child)
         if format != "AVRO" and field.default not in (UNSET, None) and child.null_count > array.null_count:
-            _require(format == "PROTOBUF")  # JSON's null and a missing field look the same here
+            _require(
+                format == "PROTOBUF", "a field with a default is null or missing"
+            )  # JSON's null and a missing field look the same here
             zero = field.type.numbers[field.type.symbols.index(field.default)] if field.type.numbers else field.default
             child = child.fill_null(b"" if child.type == pa.binary() else zero)
         if field.oneof:
             oneofs.setdefault(field.oneof, []).append(child.is_valid().cast(pa.int32()))
         children[field.name] = _column(child, field.type, format)
     for members in oneofs.values():  # only the last one counts
-        _require(pc.less_equal(reduce(pc.add, members), 1))
+        _require(pc.less_equal(reduce(pc.add, members), 1), "several members of a oneof are set")
     return struct_of(children, array.is_null())
 
 
@@ -195,9 +218,9 @@ def _nanos_apart(array: Any) -> tuple[Any, Any]:
         nanos = pc.ascii_rpad(digits, 9, "0").cast(pa.int32())
         array = pc.replace_substring_regex(array, r"(\.\d{6})\d{1,3}(\D|$)", r"\1\2")
     else:
-        _require(pa.types.is_struct(array.type))
+        _require(pa.types.is_struct(array.type), "a list or a map has times with nanoseconds")
         *parts, nanos = array.flatten()
-        _require(pc.greater_equal(nanos, 0))
+        _require(pc.greater_equal(nanos, 0), "a time has negative nanoseconds")
         array = struct_of(dict(zip(array.type.names, [*parts, _whole(nanos)], strict=True)), array.is_null())
     return array, pc.if_else(pc.equal(nanos, _whole(nanos)), pa.scalar(None, nanos.type), nanos)
 
@@ -212,7 +235,7 @@ def _column(array: Any, stored: Type, format: str) -> Any:
         return _union(array, type_)
     if array.null_count == len(array):
         return pa.nulls(len(array), target)
-    _require(not is_json_text(type_))
+    _require(not is_json_text(type_), "a column is JSON text")
     if type_.kind == "record":
         return _record(array, type_, format)
     if type_.kind == "array":
@@ -234,12 +257,13 @@ def _column(array: Any, stored: Type, format: str) -> Any:
         array = array.cast(pa.int32())
     if format == "JSON" and pa.types.is_floating(target):
         _require(
-            pc.less_equal(pc.abs(array), pa.scalar(EXACT_MAX - 1 if type_.kind == "double" else 2**24 - 1, target))
+            pc.less_equal(pc.abs(array), pa.scalar(EXACT_MAX - 1 if type_.kind == "double" else 2**24 - 1, target)),
+            "a number is too large to be exact",
         )
     if type_.kind == "enum" and format != "JSON":
         numbers = pa.array(type_.numbers or range(len(type_.symbols)), array.type)
         found = pa.array(type_.symbols, pa.string()).take(pc.index_in(array, numbers))
-        _require(found.null_count == array.null_count)
+        _require(found.null_count == array.null_count, "an enum has an unknown number")
         return found
     with suppress(pa.ArrowInvalid, Undecided):
         return _scalars(array, type_, target)
@@ -248,15 +272,20 @@ def _column(array: Any, stored: Type, format: str) -> Any:
 
 def _scalars(array: Any, type_: Type, target: Any) -> Any:
     if type_.kind == "decimal":
-        _require(array.type == pa.binary() or not (type_.is_connect or type_.connect_name or is_text_decimal(type_)))
+        _require(
+            array.type == pa.binary() or not (type_.is_connect or type_.connect_name or is_text_decimal(type_)),
+            "a decimal is encoded or very wide",
+        )
         found = _decimals(array, type_) if array.type == pa.binary() else array.cast(target)
     elif type_.kind in TIMES and array.type != pa.string():
         factor = 1 if type_.kind == "date" else type_.unit_ns // column_unit_ns(type_)
         numbers = pc.multiply_checked(array.cast(pa.int64()), factor)
         found = numbers.cast(pa.int32() if type_.kind == "date" else pa.int64()).view(target)
     else:
-        _require(type_.kind != "time" and (type_.kind != "bytes" or array.type == target))
-        _require(not pa.types.is_timestamp(target) or target.unit == "us")
+        _require(
+            type_.kind != "time" and (type_.kind != "bytes" or array.type == target), "a time of day or bytes are text"
+        )
+        _require(not pa.types.is_timestamp(target) or target.unit == "us", "a time has nanoseconds")
         return array.cast(target)
     found.validate(full=True)  # a decimal's digits, and a time's range
     return found
@@ -264,8 +293,8 @@ def _scalars(array: Any, type_: Type, target: Any) -> Any:
 
 def _decimals(array: Any, type_: Type) -> Any:
     """Convert big-endian two's complement to Arrow's 16 bytes, which are little-endian."""
-    _require(type_.scale >= 0 and not is_text_decimal(type_))
-    _require(pc.less_equal(pc.binary_length(array), 16))
+    _require(type_.scale >= 0 and not is_text_decimal(type_), "a decimal has a negative scale or is very wide")
+    _require(pc.less_equal(pc.binary_length(array), 16), "a decimal has more than 16 bytes")
     signs = pc.if_else(pc.greater_equal(array, pa.scalar(b"\x80")), pa.scalar(b"\xff" * 16), pa.scalar(bytes(16)))
     padded = pc.binary_reverse(pc.binary_join_element_wise(signs, array, pa.scalar(b"")))
     return pc.binary_slice(padded, 0, 16).cast(pa.binary(16)).view(arrow_type(type_))
@@ -275,7 +304,10 @@ def _of_message(parts: list[Any], array: Any, type_: Type) -> Any:
     """Convert one of `_MESSAGES`."""
 
     def within(part: Any, low: int, high: int) -> Any:
-        _require(pc.and_(pc.greater_equal(part, low), pc.less_equal(part, high)))
+        _require(
+            pc.and_(pc.greater_equal(part, low), pc.less_equal(part, high)),
+            "a part of a date or a time is out of range",
+        )
         return part.cast(pa.int64())
 
     def present(column: Any) -> Any:
@@ -283,7 +315,7 @@ def _of_message(parts: list[Any], array: Any, type_: Type) -> Any:
 
     if type_.kind == "decimal":
         with suppress(Undecided):
-            _require(pc.equal(present(parts[2]), type_.scale))
+            _require(pc.equal(present(parts[2]), type_.scale), "a decimal has another scale")
             return _scalars(present(parts[0]), type_, None)
         return array_of(struct_of({"value": parts[0], "scale": parts[2]}, array.is_null()).to_pylist(), type_)
     if type_.kind == "date":
@@ -298,8 +330,8 @@ def _of_message(parts: list[Any], array: Any, type_: Type) -> Any:
         seconds = pc.add(pc.multiply(minutes, 60), within(parts[2], 0, 59))
     else:
         seconds = within(parts[0], -62_135_596_800, 253_402_300_799)
-    _require(type_.unit_ns >= US)
-    _require(pc.equal(parts[-1], _whole(parts[-1])))
+    _require(type_.unit_ns >= US, "a time has nanoseconds")
+    _require(pc.equal(parts[-1], _whole(parts[-1])), "a time has nanoseconds")
     microseconds = pc.add(pc.multiply(seconds, 10**6), pc.divide(within(parts[-1], 0, 10**9 - 1), 1000))
     return present(microseconds).view(arrow_type(type_))
 
@@ -307,19 +339,24 @@ def _of_message(parts: list[Any], array: Any, type_: Type) -> Any:
 def _map(array: Any, type_: Type, format: str) -> Any:
     def convert(entries: Any) -> Any:
         keys, values = _child(entries, 0), _child(entries, 1)
-        _require(format == "AVRO" or keys.null_count == values.null_count == 0)
+        _require(
+            format == "AVRO" or keys.null_count == values.null_count == 0,
+            "an entry of a map lacks its key or its value",
+        )
         keys = _column(keys, type_.key or Type("string", wire="string"), format)
         owned = pc.binary_join_element_wise(
             pc.list_parent_indices(array).cast(pa.string()), keys.cast(pa.string()), " "
         )
-        _require(pc.count_distinct(owned).as_py() == len(keys))  # of two equal keys, the last one counts
+        _require(
+            pc.count_distinct(owned).as_py() == len(keys), "a map repeats a key"
+        )  # of two equal keys, the last one counts
         return pa.StructArray.from_arrays([keys, _column(values, type_.parts[0], format)], "kv")
 
     return with_elements(array, convert, is_map=True)
 
 
 def _union(array: Any, type_: Type) -> Any:
-    _require(array.offset == 0)
+    _require(array.offset == 0, "a column of unions is a slice")
     null_at, children = -1 if type_.null_at is None else type_.null_at, {}
     codes = (code for code in count() if code != null_at)
     for code, name, part in zip(codes, branch_names(type_), type_.parts, strict=False):

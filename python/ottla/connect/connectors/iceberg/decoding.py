@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable, Iterator
+from functools import lru_cache
 from typing import Any, Final
 
 import pyarrow as pa
@@ -27,12 +29,14 @@ from ottla.connect.convert.json import JsonConverter
 from ottla.connect.convert.primitive import BytesConverter, StringConverter
 from ottla.connect.pipeline import Converters, ServiceError
 
+log = logging.getLogger("ottla.connect.iceberg")
+
 SAMPLE_RECORDS: Final = 100
 CheckKey = Callable[[Any, Schema | None], None]
 
 
 class _Special(Exception):
-    """A record needs more than decoding."""
+    """A record needs more than decoding. The text says why."""
 
 
 def decoded(
@@ -44,15 +48,24 @@ def decoded(
         keys, values = with_ids(raw, is_key=True), with_ids(raw)
         has_moves = NEW_KEY in pc.unique(raw["headers"].flatten().field("key")).to_pylist()
         if config.upsert and (keys.null_count or has_moves or _has_marks(values, config.placeholder)):
-            return None
+            raise _Special("a change has no key, changes its key or omits a value")
         parts = list(_parts(values, records.topic, converters.value, layout, upsert=config.upsert))
         if config.upsert and any(_has_lengths(part.values, config.placeholder) for part in parts):
-            return None
+            raise _Special("a change may omit a list")
         keys = _identities(keys, records.topic, converters.key, check_key if config.upsert else None)
         kafka = [keys, *map(raw.column, ("partition", "offset", "timestamp", "headers"))]
         return assembled(parts, kafka, layout), values.is_null()
-    except (_Special, ValueError, RecursionError, ConnectError, ServiceError):
-        return None
+    except _Special as reason:
+        _report_once(records.topic, str(reason))
+    except (ValueError, RecursionError, ConnectError, ServiceError) as error:
+        # The converters raise the error again if it is a record's own.
+        _report_once(records.topic, f"a batch failed with {type(error).__name__}")
+    return None
+
+
+@lru_cache(maxsize=1000)
+def _report_once(topic: str, reason: str) -> None:
+    log.info("converting records of %s one by one, which is slower: %s", topic, reason)
 
 
 def _has_marks(values: Any, placeholder: Placeholder) -> bool:
@@ -69,7 +82,7 @@ def _parts(values: Any, topic: str, converter: Any, layout: Layout, *, upsert: b
     def checked(writer: Type) -> Type:
         names = {field.name for field in row_type(writer).fields}
         if writer.kind == "any" or {"schema", "payload"} <= names or (upsert and is_event(names)):
-            raise _Special
+            raise _Special("the values are untyped, envelopes or change events")
         return writer
 
     is_auto = isinstance(converter, AutoConverter)
@@ -77,7 +90,7 @@ def _parts(values: Any, topic: str, converter: Any, layout: Layout, *, upsert: b
         if schema_id is None and (is_auto or (type(converter) is JsonConverter and not converter.has_schemas)):
             sample = map(loads, payloads[:SAMPLE_RECORDS].to_pylist())
             if (writer := inferred_type(sample, layout.kinds.get("", NULL))).kind != "record":
-                raise _Special
+                raise _Special("the values are not objects")
             yield Part(positions, decode(None, payloads, checked(writer), strict=True).to_struct_array(), writer, None)
         elif schema_id is not None and is_auto and converter.has_registry:
             codec = converter.revised(schema_id, topic)
@@ -89,14 +102,14 @@ def _parts(values: Any, topic: str, converter: Any, layout: Layout, *, upsert: b
                 part = Part(chosen, batch.to_struct_array(), row_type(writer), schema_id)
                 yield part if upsert else marked(part)
         else:
-            raise _Special
+            raise _Special("the value converter does not decode batches")
 
 
 def _identities(keys: Any, topic: str, converter: Any, check: CheckKey | None) -> Any:
     if isinstance(converter, AutoConverter):
         prefixes = [ENVELOPE, *[b"\0", b"\1"] * converter.has_registry]
     elif type(converter) is StringConverter and converter.from_bytes("", "é".encode())[1] != "é":
-        raise _Special
+        raise _Special("the keys are not UTF-8")
     else:
         prefixes = [] if type(converter) in (StringConverter, BytesConverter) else [b""]
     if not any(pc.any(pc.starts_with(keys, prefix)).as_py() for prefix in prefixes):
@@ -109,7 +122,7 @@ def _identities(keys: Any, topic: str, converter: Any, check: CheckKey | None) -
         schema, key = converter.from_bytes(topic, data)
         if check is not None:
             if key is None:
-                raise _Special
+                raise _Special("a key is null")
             check(key, schema)
         found.append(None if key is None else identity(key))
     return pa.array(found, pa.binary())
