@@ -172,8 +172,8 @@ EXTRAS = {
         {"hdfs.url": "http://namenode:9870", "format": "parquet"},
         is_loaded_without_extra=True,
     ),
-    "iceberg": Extra("connect.connectors.iceberg", TABLES_SYNC, program("iceberg_table.py")),
-    "iceberg-core": Extra("connect.connectors.iceberg", None, program("iceberg_table.py")),
+    "iceberg": Extra("connect.connectors.iceberg", TABLES_SYNC, program("iceberg_table.py avro protobuf")),
+    "iceberg-core": Extra("connect.connectors.iceberg", None, program("iceberg_table.py json_schema")),
     "kerberos": Extra(
         "_auth.kerberos",
         python(KERBEROS_CLIENT),

@@ -1,15 +1,14 @@
-"""Copy a topic of each format to a table with `ottla tables sync`, and read that with pyiceberg."""
+"""Copy the topic of each format in the arguments to a table with `ottla tables sync`, and read that with pyiceberg."""
 
-import subprocess
-import tempfile
+import sys
 from dataclasses import asdict
 
+from decoders import run_with_batch_decoder
 from pyiceberg.table import StaticTable
 
-from events import FORMATS, VISITS
+from events import VISITS
 
-for format in FORMATS:
-    location = tempfile.mkdtemp(dir=".")
-    subprocess.run(["ottla", "tables", "sync", f"visits_{format}", "--location", location, "--until-end"], check=True)
-    rows = StaticTable.from_metadata(location).scan().to_arrow().select(["page", "seconds"]).to_pylist()
+for format in sys.argv[1:]:
+    run_with_batch_decoder(format, "ottla", "tables", "sync", f"visits_{format}", "--location", format, "--until-end")
+    rows = StaticTable.from_metadata(format).scan().to_arrow().select(["page", "seconds"]).to_pylist()
     assert rows == [asdict(visit) for visit in VISITS], (format, rows)

@@ -1,18 +1,19 @@
-"""Query a topic of each format with `ottla sql`, and scan it."""
+"""Query the topics of each format with `ottla sql`."""
 
 import json
 import subprocess
 from dataclasses import asdict
 
+from decoders import run_with_batch_decoder
+
 from events import FORMATS, VISITS
 
-
-def query(text: str) -> object:
-    return json.loads(subprocess.check_output(["ottla", "sql", text, "--json"]))
-
-
 for format in FORMATS:
-    assert query(f"select page, seconds from visits_{format}") == [asdict(visit) for visit in VISITS]
-    (order,) = query(f"select item, placed, _timestamp from orders_{format} where count = 2")
-    assert order["item"] == "tea"
-    assert order["placed"].startswith("2026-01-02"), order
+    visits = run_with_batch_decoder(format, "ottla", "sql", f"select page, seconds from visits_{format}", "--json")
+    assert json.loads(visits) == [asdict(visit) for visit in VISITS]
+
+# DuckDB and pyarrow import further packages when they first meet a time with a zone.
+query = "select item, price::varchar as price, placed from orders_avro where count = 2"
+(order,) = json.loads(subprocess.check_output(["ottla", "sql", query, "--json"]))
+assert (order["item"], float(order["price"])) == ("tea", 4.5)
+assert order["placed"].startswith("2026-01-02T03:04:05"), order
