@@ -126,6 +126,13 @@ class SinkContext(TaskContext, Protocol):
             max_age_ms: Send no request if the last confirmation is younger than this.
         """
 
+    async def has_written_before(self) -> bool:
+        """Return whether any task of this connector may have written to the target, also before a crash.
+
+        Call it from `open`. If it is true, the target may already have the first records of those partitions, or may
+        still be working on them. In a `def` method, call it through `anyio.from_thread.run`.
+        """
+
     def seek(self, offsets: Mapping[TopicPartition, int]) -> None:
         """Resume consuming from these offsets after the current call returns."""
 

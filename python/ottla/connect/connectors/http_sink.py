@@ -30,8 +30,10 @@ from ottla.connect.api import (
     Setting,
     SinkRecord,
     SinkTask,
+    TopicPartition,
 )
 from ottla.connect.connectors.certificates import TRUSTED
+from ottla.connect.connectors.in_doubt import InDoubt
 from ottla.connect.connectors.templates import record_id
 from ottla.connect.connectors.values import as_json
 from ottla.connect.convert.json_values import write_json
@@ -41,6 +43,13 @@ from ottla.connect.settings import other_security_keys
 log = logging.getLogger("ottla.connect.http")
 
 RETRY_AFTER_MAX_S: Final = 3600
+CONFLICT_TIMEOUT: Final = Setting(
+    "How long the status 409 is retried after a request whose outcome is unknown. It then rejects the record. "
+    "Default: no limit.",
+    minimum=0,
+)
+_NOT_SENT: Final = (httpx.ConnectError, httpx.ConnectTimeout, httpx.PoolTimeout)
+"""The errors that occur before any byte of a request has been sent."""
 _WEB_PAGE: Final = re.compile(rb"\s*<(?:!doctype\s+)?html", re.IGNORECASE)
 
 
@@ -87,6 +96,10 @@ class Rejected(BatchRejected):
     """A response that blames the content of the request."""
 
 
+class Conflict(Rejected):
+    """The status 409, which is also the response to a request whose earlier attempt is running or has succeeded."""
+
+
 class ServerError(ConnectError):
     """A status from 500 on that must not be retried."""
 
@@ -100,12 +113,16 @@ class HttpTask(SinkTask[C]):
     _has_accepted = False
     """Whether the server has accepted any record."""
     _unread_bodies = 0
+    conflict_timeout_ms: int | None = None
+    _first_conflict_at: float | None = None
+    """When the batch that is being retried first got the status 409."""
     accepts_web_pages = False
     """Whether a web page can be a successful response. A web application or a login proxy sends one for any path."""
 
     async def start(self) -> None:
         config, self._retry_at = self.config, 0.0
         self.put_records_max = config.batch_size
+        self._in_doubt = InDoubt()
         lines = (
             re.split(r", (?=[^\s,:]+\s*:)", ", ".join(config.headers)) if config.headers else ()
         )  # split only before a header name, because header values may contain commas
@@ -120,6 +137,10 @@ class HttpTask(SinkTask[C]):
             timeout=config.timeout_ms / 1000,
         )
 
+    async def open(self, partitions: Sequence[TopicPartition]) -> None:
+        if await self.context.has_written_before():
+            self._in_doubt.on_taken_over(partitions, self.config.batch_size)
+
     async def send(self, records: Sequence[SinkRecord]) -> None:
         """Send one batch.
 
@@ -131,12 +152,28 @@ class HttpTask(SinkTask[C]):
     async def put(self, records: Sequence[SinkRecord]) -> None:
         if not records:
             return
+        self._in_doubt.on_batch(records)
         try:
             await self.send(records)
         except DataError as error:
+            if isinstance(error, Conflict) and self._is_conflict_retried():
+                raise RetriableError(
+                    f"{error}, possibly because of an earlier request for {records[0].origin}@{records[0].offset} "
+                    "whose outcome is unknown: if that does not end, set conflict.timeout.ms to reject the record"
+                ) from error
+            self._first_conflict_at = None
             self._needs_probe = isinstance(error, Rejected)
             raise BatchRejected(str(error)) from error
+        self._first_conflict_at = None
         self._has_accepted = self._has_accepted or any(record.value is not None for record in records)
+
+    def _is_conflict_retried(self) -> bool:
+        if not self._in_doubt.includes_batch:
+            return False
+        if self._first_conflict_at is None:
+            self._first_conflict_at = anyio.current_time()
+        waited_ms = (anyio.current_time() - self._first_conflict_at) * 1000
+        return self.conflict_timeout_ms is None or waited_ms < self.conflict_timeout_ms
 
     async def probe(self) -> None:
         if self._needs_probe:
@@ -160,6 +197,8 @@ class HttpTask(SinkTask[C]):
         except (httpx.RequestError, TimeoutError) as error:
             if "CERTIFICATE_VERIFY_FAILED" in str(error):
                 raise ConnectError(f"the certificate of {host} is not trusted: set ssl.ca") from error
+            if not isinstance(error, _NOT_SENT):
+                self._in_doubt.on_unknown_outcome()
             raise RetriableError(f"{host} (url) does not respond: {error!r}") from error
         if response.is_success:
             if not self.accepts_web_pages and _WEB_PAGE.match(response.content):
@@ -168,6 +207,9 @@ class HttpTask(SinkTask[C]):
         if response.has_redirect_location:
             raise ConnectError(f"{host} responded with the redirect {response.status_code}: set url to the new address")
         message = f"{host} responded with {response.status_code} {self._excerpt(response)}"
+        if response.is_server_error or response.status_code == 408:
+            # A gateway may respond with any of these while the server behind it still works on the request.
+            self._in_doubt.on_unknown_outcome()
         if response.status_code in self.retried_statuses:
             pause_s = _retry_after_s(response.headers.get("Retry-After", ""))
             self._retry_at = time.monotonic() + min(pause_s, RETRY_AFTER_MAX_S)
@@ -176,7 +218,9 @@ class HttpTask(SinkTask[C]):
             raise ServerError(message)
         if response.status_code in (401, 403, 407):
             raise ConnectError(f"{message}: check token, or user and password")
-        if response.status_code in (400, 409, 413, 422):
+        if response.status_code == 409:
+            raise Conflict(message)
+        if response.status_code in (400, 413, 422):
             raise Rejected(message)
         raise ConnectError(f"{message}: check url and headers")
 
@@ -212,12 +256,17 @@ class HttpSinkConfig(HttpConfig):
     batch_size: Annotated[
         int, Setting("Maximum records per request. Above 1, the body is a JSON array.", minimum=1)
     ] = 1
+    conflict_timeout_ms: Annotated[int | None, CONFLICT_TIMEOUT] = None
 
 
 class HttpSinkTask(HttpTask[HttpSinkConfig]):
     """The task of the HTTP sink. `Idempotency-Key` is `TOPIC-PARTITION-OFFSET-TOPIC_ID`, hashed for a list."""
 
     accepts_web_pages = True
+
+    async def start(self) -> None:
+        await super().start()
+        self.conflict_timeout_ms = self.config.conflict_timeout_ms
 
     async def probe(self) -> None:
         # Probe with an empty JSON array, which is possible only in batch mode. A healthy server may reject an empty

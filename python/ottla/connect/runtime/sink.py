@@ -14,7 +14,7 @@ import trio
 from ottla._common.position import Position, topic_id_text
 from ottla._common.topics import is_valid_name
 from ottla._schemas.values import EXPANDED_BYTES_MAX
-from ottla.client import Consumer, OffsetAndMetadata, TopicPartition, TopicView
+from ottla.client import Consumer, OffsetAndMetadata, OffsetsClient, TopicPartition, TopicView
 from ottla.client.lowlevel import check_positions, missed_offsets
 from ottla.connect.api import ConnectError, SinkRecord, SinkTask
 from ottla.connect.pipeline import ServiceError, StageError
@@ -82,6 +82,8 @@ class Context:
         self.stall = Stall()
         self.confirm: Callable[[int], Awaitable[None]] | None = None
         """Set by a runner whose consumer is in a group."""
+        self.group_offsets: Callable[[], Awaitable[Offsets]] | None = None
+        """Set by the same runner."""
         self.partition_count: Callable[[str], int] = lambda _: 1
         self.known_ids: dict[str, str] = {}
         self.cluster_id: str | None = None
@@ -109,6 +111,10 @@ class Context:
     async def confirm_ownership(self, *, max_age_ms: int = 0) -> None:
         if self.confirm is not None:
             await self.confirm(max_age_ms)
+
+    async def has_written_before(self) -> bool:
+        # A task confirms its membership with a commit before its first write, so that write implies an offset.
+        return self.group_offsets is None or bool(await self.group_offsets())
 
     def seek(self, offsets: Mapping[TopicPartition, int]) -> None:
         self.sought |= offsets
@@ -182,6 +188,7 @@ class SinkRunner:
         self._merge = TimeMerge(task.time_ms_of) if is_overridden(task.time_ms_of) else None
         context.partition_count = lambda topic: consumer.network.view.partition_count(topic) or 1
         context.confirm, task.stops_at_error = self._confirm, not tolerance.tolerates_all
+        context.group_offsets = self._group_offsets
 
     def stop(self) -> None:
         """Stop after the current call of `put`."""
@@ -557,6 +564,11 @@ class SinkRunner:
                     raise
                 log.warning("the offset commit failed, so records may be redelivered: %s", error)
         return held
+
+    async def _group_offsets(self) -> Offsets:
+        client = OffsetsClient(self._consumer.network)
+        offsets: Offsets = await self._request(partial(client.committed, self._consumer.group_id))
+        return offsets
 
     def _committable(self) -> Offsets:
         # Offsets are committed by topic name, so those of a deleted topic would skip records of its successor.

@@ -11,7 +11,7 @@ from typing import Annotated, Any, Final
 from urllib.parse import urljoin
 
 from ottla.connect.api import BatchRejected, ConnectError, Connector, DataError, Guarantee, Setting, SinkRecord
-from ottla.connect.connectors.http_sink import Rejected, ServerError, check_url
+from ottla.connect.connectors.http_sink import CONFLICT_TIMEOUT, Rejected, ServerError, check_url
 from ottla.connect.connectors.monitoring.samples import Sample, Series, labels_of, samples_of
 from ottla.connect.connectors.monitoring.task import MonitoringConfig, MonitoringTask, Samples
 from ottla.connect.connectors.templates import field_of, time_ms_of
@@ -46,6 +46,7 @@ class OpenTelemetryConfig(MonitoringConfig):
     on_data_loss: Annotated[
         str, Setting("What to do if the collector drops unidentified records of a batch.", choices=("fail", "warn"))
     ] = "fail"
+    conflict_timeout_ms: Annotated[int | None, CONFLICT_TIMEOUT] = None
     query_url: Annotated[
         str | None,
         Setting(
@@ -89,6 +90,10 @@ class OpenTelemetryTask(MonitoringTask[OpenTelemetryConfig]):
     retried_statuses = frozenset({429, 502, 503, 504})
     """OTLP forbids retrying any other."""
     _last_notice = ""
+
+    async def start(self) -> None:
+        await super().start()
+        self.conflict_timeout_ms = self.config.conflict_timeout_ms
 
     def _log_record(self, record: SinkRecord) -> dict[str, Any]:
         severity = str(field_of(record.value, self.config.severity_field) or "")
