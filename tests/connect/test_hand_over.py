@@ -11,7 +11,7 @@ import trio
 import trio.testing
 
 from ottla.connect.runtime import worker as module
-from ottla.connect.runtime.storage import StandaloneStorage
+from ottla.connect.runtime.standalone_storage import StandaloneStorage
 from ottla.connect.runtime.task_run import TaskRun
 from ottla.connect.worker.assignment import Members
 from ottla.connect.worker.codec import StorageRecord, TaskId

@@ -16,7 +16,7 @@ from ottla.connect.connectors.http_push import HttpPushConfig, HttpPushTask
 from ottla.connect.connectors.syslog import SyslogConfig, SyslogTask
 from ottla.connect.plugins import find
 from ottla.connect.runtime.source import Context
-from ottla.connect.runtime.storage import StandaloneStorage
+from ottla.connect.runtime.standalone_storage import StandaloneStorage
 from ottla.connect.runtime.worker import Worker
 from ottla.connect.secrets import masked
 from ottla.connect.settings import HIDDEN, ConfigError

@@ -66,7 +66,7 @@ def test_unreadable_records_are_skipped() -> None:
     offsets = SourceOffsets()
     for key in (b"{}", b"[]", b'["n"]', b'["n",1]', b"\xff"):
         offsets.replay(key, b"{}")
-    assert offsets.records() == []
+    assert offsets.connectors() == []
 
 
 def test_statuses_and_topics() -> None:

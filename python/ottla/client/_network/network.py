@@ -26,7 +26,7 @@ from ottla.client._network.connection import (
     open_connection,
 )
 from ottla.client._network.core.cluster import ClusterView
-from ottla.client._network.errors import ConnectionLost
+from ottla.client._network.errors import ConnectionLost, WrongBroker
 from ottla.client._network.forks import raise_forked, watch
 from ottla.client._network.outage import NO_BROKER, NOT_ADVERTISED, OutageNotice
 from ottla.client._network.thread import Tasks, log, on_client_thread
@@ -47,6 +47,7 @@ LOOKUPS: Final = frozenset({ApiKey.METADATA, ApiKey.FIND_COORDINATOR})
 """Any broker serves these immediately. Each attempt gets a third of the timeout, leaving time for other brokers."""
 OVERDUE_S: Final = 2.0
 """When a response takes longer than this, the client checks with other brokers whether its broker is fenced."""
+REPLACEMENT_CHECK_S: Final = 1.0
 
 
 class ClosedClient(RuntimeError):
@@ -145,6 +146,9 @@ class Network:
         """The addresses that brokers have advertised in metadata. A bootstrap address may differ from all of them."""
         self._connecting: dict[anyio.CancelScope, tuple[tuple[str, int], float]] = {}
         """The address and start time of each connection attempt."""
+        self._pinned_cluster_id: str | None = None
+        self._other_cluster: str | None = None
+        """Which address has led to another cluster than the pinned one."""
         watch(self)
 
     @property
@@ -257,7 +261,7 @@ class Network:
         with anyio.CancelScope() as scope:
             self._connecting[scope] = (host, port), time.monotonic()
             try:
-                return await open_connection(
+                connection = await open_connection(
                     host,
                     port,
                     client_id=self.client_id,
@@ -265,9 +269,54 @@ class Network:
                     security=self._security,
                     intended=intended,
                 )
+                if self._pinned_cluster_id is not None:
+                    await self._check_cluster(connection)
+                return connection
             finally:
                 del self._connecting[scope]
         raise ConnectionLost(f"{host}:{port} is unresponsive, and the cluster has fenced it")
+
+    async def _check_cluster(self, connection: Connection) -> None:
+        """Close a new connection and raise `ConnectionLost`, unless it leads to the pinned cluster."""
+        request = MetadataRequest(topics=(), allow_auto_topic_creation=False)
+        version = connection.version(ApiKey.METADATA)
+        try:
+            submit = partial(connection.submit, ApiKey.METADATA, version, request, self._lookup_timeout_ms())
+            response: MetadataResponse = await await_response(submit)
+            if response.cluster_id != self._pinned_cluster_id:
+                host, port = connection.address
+                self._other_cluster = (
+                    f"{host}:{port} now leads to the cluster {response.cluster_id}, not to {self._pinned_cluster_id}"
+                )
+                raise WrongBroker(self._other_cluster)
+        except BaseException:
+            connection.close()
+            raise
+
+    async def pin_cluster(self) -> str | None:
+        """Send no request to another cluster from now on, and return the id of this one.
+
+        Otherwise a client follows its bootstrap addresses to a cluster that replaces this one. Brokers of another
+        cluster now count as unreachable.
+
+        Raises:
+            KafkaError: No broker responded within `request_timeout_ms`, or authentication failed.
+        """
+        await self.refresh(())
+        self._pinned_cluster_id = self.view.cluster_id
+        return self._pinned_cluster_id
+
+    async def wait_until_replaced(self) -> str:
+        """Wait until the pinned cluster is unreachable, and another has its address. Return a sentence that says so."""
+        while True:
+            await anyio.sleep(REPLACEMENT_CHECK_S)
+            try:
+                await self.connection(BOOTSTRAP_NODE)  # sends nothing while the connection is open
+            except KafkaError:
+                if self._other_cluster is not None:
+                    return self._other_cluster
+            else:
+                self._other_cluster = None
 
     def _lookup_timeout_ms(self) -> int:
         return self.request_timeout_ms // (3 if len(self.view.brokers) > 1 else 1)

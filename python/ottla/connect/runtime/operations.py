@@ -10,10 +10,11 @@ from typing import Any, Final
 import trio
 
 from ottla.client import Admin, OffsetAndMetadata, TopicPartition
+from ottla.connect.api import ConnectError
 from ottla.connect.errors import RestError, bad_request, not_found
 from ottla.connect.plugins import UnknownPlugin
 from ottla.connect.runtime.clients import open_admin
-from ottla.connect.runtime.storage import ConnectorTopic
+from ottla.connect.runtime.storage import Source
 from ottla.connect.runtime.worker import Worker
 from ottla.connect.secrets import check_submission, json_without_provided, masked, with_stored_secrets, without_provided
 from ottla.connect.settings import USER, read_config
@@ -29,7 +30,6 @@ from ottla.connect.worker.configs import (
     target_record,
     task_records,
 )
-from ottla.connect.worker.offsets import offset_record
 from ottla.connect.worker.statuses import State, Status, topic_record
 from ottla.errors import ErrorCode, KafkaError
 
@@ -227,18 +227,18 @@ class Operations:
             raise RestError(500, without_provided(str(error), worker.provided(name))) from error
 
     @asynccontextmanager
-    async def _offsets_topic(self, name: str) -> AsyncIterator[ConnectorTopic | None]:
-        """Yield a source's own offsets topic. Errors may quote its client settings, so provided values are hidden."""
+    async def _source(self, name: str) -> AsyncIterator[Source]:
+        """Yield a source for the storage. Errors may quote its client settings, so provided values are hidden."""
         try:
-            yield await self._worker.offsets_topic_of(name, self.config(name))
-        except (KafkaError, OSError, ValueError) as error:
+            yield await self._worker.source_of(name, self.config(name))
+        except (ConnectError, KafkaError, OSError, ValueError) as error:
             reason = without_provided(str(error), self._worker.provided(name))
             raise RestError(500, f"the offsets of {name} cannot be accessed: {reason}") from error
 
     async def offsets(self, name: str) -> Json:
         if not self._is_sink(name):
-            async with self._offsets_topic(name) as own:
-                found = [{"partition": p, "offset": o} for p, o in await self._storage.offsets_of(name, own)]
+            async with self._source(name) as source:
+                found = [{"partition": p, "offset": o} for p, o in await self._storage.offsets_of(source)]
             return {"offsets": await self._without_provided(name, found)}
         async with await self._admin(name) as admin:
             committed = await admin.offsets.committed(self._group(name), None)
@@ -270,8 +270,8 @@ class Operations:
         async with self._lock:
             self._check_stopped(name)
             if not self._is_sink(name):
-                async with self._offsets_topic(name) as own:
-                    known = await self._storage.offsets_of(name, own)
+                async with self._source(name) as source:
+                    known = await self._storage.offsets_of(source)
                 await self._alter_source(name, [(partition, None) for partition, _ in known])
             else:
                 async with await self._admin(name) as admin:
@@ -296,8 +296,8 @@ class Operations:
         except Exception as error:
             reason = without_provided(str(error), worker.provided(name))
             raise RestError(500, f"the connector rejected the offsets: {reason}") from error
-        async with self._offsets_topic(name) as own:
-            await self._storage.write_offsets([offset_record(name, p, o) for p, o in offsets], own)
+        async with self._source(name) as source:
+            await self._storage.alter(source, offsets)
 
     async def _alter_sink(self, name: str, offsets: Offsets) -> None:
         setting: dict[TopicPartition, OffsetAndMetadata] = {}

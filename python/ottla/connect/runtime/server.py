@@ -21,7 +21,8 @@ from ottla.connect.runtime.members import WorkerMembership, follow_members
 from ottla.connect.runtime.operations import Operations
 from ottla.connect.runtime.ports import RestPorts
 from ottla.connect.runtime.rest import application
-from ottla.connect.runtime.storage import KafkaStorage, StandaloneStorage, Storage
+from ottla.connect.runtime.standalone_storage import StandaloneStorage
+from ottla.connect.runtime.storage import KafkaStorage, Storage
 from ottla.connect.runtime.worker import Worker
 from ottla.connect.worker.assignment import Members
 from ottla.connect.worker_config import Worker as WorkerSettings
@@ -151,6 +152,7 @@ async def _run(
             async with trio.open_nursery() as nursery:
                 if isinstance(storage, KafkaStorage):
                     nursery.start_soon(storage.follow)
+                    nursery.start_soon(storage.fail_when_replaced)
                 worker = Worker(settings, storage, access, connectors)
                 operations = Operations(worker)
                 app = application(worker, operations, cluster_id, ports.credentials)

@@ -13,14 +13,16 @@ from typing import Any, Protocol
 
 import trio
 
+from ottla._common.position import topic_id_text
 from ottla.client import Deliveries, Delivery, Producer
 from ottla.client.lowlevel import Event
-from ottla.connect.api import ConnectError, Json, SourceRecord, SourceTask, SourceValues
+from ottla.connect.api import ConnectError, Json, RetriableError, SourceRecord, SourceTask, SourceValues
 from ottla.connect.pipeline import Produced, StageError
-from ottla.connect.runtime.calls import Calls, Retries, is_overridden, stop_task
+from ottla.connect.runtime.calls import Calls, Retries, is_overridden, stop_task, until_available
 from ottla.connect.runtime.parts import Parts
 from ottla.connect.runtime.task_topics import TopicCreation
 from ottla.connect.runtime.tolerance import Tolerance, ToleranceExceeded
+from ottla.connect.worker.histories import TopicIds
 from ottla.connect.worker.offsets import offset_record, partition_key
 from ottla.errors import ErrorCode, KafkaError
 
@@ -42,8 +44,8 @@ LAST_COMMIT_TIMEOUT_S = 10
 class Worker(Protocol):
     """The source runner's interface to its worker."""
 
-    async def read_offsets(self) -> Offsets: ...
-    async def write_offsets(self, offsets: Offsets) -> None: ...
+    async def read_offsets(self, cluster_id: str | None) -> Offsets: ...
+    async def write_offsets(self, offsets: Offsets, topic_ids: TopicIds) -> None: ...
     async def on_topics(self, topics: set[str]) -> None: ...
     async def on_healthy(self) -> None: ...
 
@@ -159,6 +161,8 @@ class SourceRunner:
         self._enqueued, self._drained = trio.Event(), trio.Event()
         self._written: dict[str, tuple[Json, Json]] = {}
         """The offsets of acknowledged records that are not yet committed."""
+        self._written_topic_ids: dict[str, str | None] = {}
+        """The topics of those records, each with the id that it had at its first one."""
         self._committing = trio.Lock()
         self._accepted_bytes = defaultdict[str, int](lambda: SMALL_BYTES)
         """By topic: the largest value so far. A larger one is sent alone, so that a failure writes no successor."""
@@ -169,20 +173,30 @@ class SourceRunner:
 
     async def run(self) -> None:
         """Run the task until it stops, or raise the error that fails it."""
+        # The offsets stand for records in one cluster. Another would get only the later records.
+        cluster_id = await until_available(self._producer.network.pin_cluster, self._pause)
         if self._offsets_topics:
             async with self._producer.transaction():
                 pass  # fences the task's previous producer, so that the offsets read next are final
-        self._context.on_offsets(await self._worker.read_offsets())
+        self._context.on_offsets(await self._worker.read_offsets(cluster_id))
         try:
             await self._calls(self._task.start)
             await self._keep(self._context.beginnings)
             await self._worker.on_healthy()
-            if self._offsets_topics:
-                await self._run_in_transactions()
-            else:
-                await self._run()
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(self._fail_when_replaced)
+                if self._offsets_topics:
+                    await self._run_in_transactions()
+                else:
+                    await self._run()
+                nursery.cancel_scope.cancel()
         finally:
             await stop_task(self._calls, self._task)
+
+    async def _fail_when_replaced(self) -> None:
+        reason = await self._producer.network.wait_until_replaced()
+        await self._commit()
+        raise RetriableError(f"{reason}: the task must start again, at its offsets for that cluster")
 
     async def _advance(self) -> None:
         """Commit the offsets that advanced without a record."""
@@ -198,7 +212,7 @@ class SourceRunner:
         if not offsets:
             return
         if not self._offsets_topics:
-            await self._worker.write_offsets(offsets)
+            await self._worker.write_offsets(offsets, {})
             return
         async with self._producer.transaction():
             await self._send_offsets(offsets)
@@ -348,7 +362,10 @@ class SourceRunner:
                     else:
                         await self._reject_denied([record], error)
             await self._calls(self._task.on_offsets_assigned, written)
-        self._written |= {partition_key(pair[0]): pair for pair in sent.offsets}
+        if not self._offsets_topics:  # a transaction has already committed its offsets
+            self._written |= {partition_key(pair[0]): pair for pair in sent.offsets}
+            for topic in sent.topics - self._written_topic_ids.keys():
+                self._written_topic_ids[topic] = topic_id_text(self._producer.network.view.topic_id(topic))
         await self._calls(self._task.on_written, sent.records)
         await self._worker.on_topics(sent.topics)
 
@@ -417,7 +434,8 @@ class SourceRunner:
         async with self._committing:
             written, self._written = self._written, {}
             if offsets := list(written.values()):
-                await self._worker.write_offsets(offsets)
+                topic_ids, self._written_topic_ids = self._written_topic_ids, {}
+                await self._worker.write_offsets(offsets, topic_ids)
                 await self._calls(self._task.on_committed, offsets)
 
     # exactly once

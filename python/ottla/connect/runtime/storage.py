@@ -1,4 +1,4 @@
-"""The worker's config, status and offset storage: three topics, or memory and a file in standalone mode.
+"""The worker's config, status and offset storage: its interface, and the three topics of distributed mode.
 
 A change is written first and takes effect when it is read back (`replay`), on the writer as on all other workers.
 """
@@ -7,12 +7,10 @@ from __future__ import annotations
 
 import logging
 import math
-import os
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import AsyncExitStack, contextmanager
 from dataclasses import replace
-from pathlib import Path
 from typing import Final
 
 import anyio
@@ -24,10 +22,10 @@ from ottla.client.lowlevel import (
     ensure_state_topic,
 )
 from ottla.connect.runtime.clients import connection_settings, open_admin
-from ottla.connect.worker.codec import StorageRecord
+from ottla.connect.worker.codec import StorageRecord, TaskId
 from ottla.connect.worker.configs import Configs
-from ottla.connect.worker.offsets import Json, SourceOffsets, offset_record
-from ottla.connect.worker.offsets_file import MalformedOffsetsFile, read_offsets, write_offsets
+from ottla.connect.worker.histories import TopicIds
+from ottla.connect.worker.offsets import Json, OffsetChanges, SourceOffsets, offset_record
 from ottla.connect.worker.statuses import Statuses
 from ottla.errors import ErrorCode, KafkaError
 
@@ -45,23 +43,30 @@ class ConnectorTopic(msgspec.Struct, frozen=True, kw_only=True):
     """The settings of the connector's producer, whose login creates, reads and writes the topic."""
 
 
+class Source(msgspec.Struct, frozen=True, kw_only=True):
+    """A source connector whose offsets are read or altered."""
+
+    name: str
+    own_topic: ConnectorTopic | None = None
+    """Set only in distributed mode. Its offsets take precedence over those in the worker's topic."""
+    config: Mapping[str, str] = {}
+    """Set only in standalone mode, like `producer_settings`, which may name another cluster than the worker's."""
+    producer_settings: Mapping[str, str] = {}
+
+
 class Storage(ABC):
-    """The storage of `configs`, `statuses` and `offsets`. Each change sets and replaces the event `changed`."""
+    """The storage of `configs`, `statuses` and source offsets. Each change sets and replaces the event `changed`.
+
+    The methods for offsets may raise `KafkaError`, `OSError` or `ConnectError`.
+    """
 
     def __init__(self) -> None:
-        self.configs, self.statuses, self.offsets = Configs(), Statuses(), SourceOffsets()
+        self.configs, self.statuses = Configs(), Statuses()
         self.changed = anyio.Event()
 
     def notify(self) -> None:
         self.changed.set()
         self.changed = anyio.Event()
-
-    async def offsets_of(
-        self, connector: str, own: ConnectorTopic | None, *, past_transactions: bool = False
-    ) -> list[tuple[Json, Json]]:
-        """Return a source's committed offsets, or raise `KafkaError` or `OSError`. Those in `own` take precedence."""
-        await self.catch_up(past_transactions=past_transactions)
-        return self.offsets.of(connector)
 
     @abstractmethod
     async def open(self, stack: AsyncExitStack) -> None:
@@ -86,56 +91,22 @@ class Storage(ABC):
     async def write_statuses(self, records: Sequence[StorageRecord]) -> None: ...
 
     @abstractmethod
-    async def write_offsets(self, records: Sequence[StorageRecord], own: ConnectorTopic | None) -> None:
-        """Write offsets to the connector's topic, if it has one, and to the worker's storage."""
+    async def offsets_of(self, source: Source) -> list[tuple[Json, Json]]:
+        """Return a source's committed offsets, to show them to a user."""
 
+    @abstractmethod
+    async def alter(self, source: Source, offsets: OffsetChanges) -> None:
+        """Write the offsets that a user has set."""
 
-class StandaloneStorage(Storage):
-    """The storage of a standalone worker: configurations and statuses in memory, offsets in an optional file."""
+    @abstractmethod
+    async def resume(self, task: TaskId, source: Source, cluster_id: str | None) -> list[tuple[Json, Json]]:
+        """Return the offsets at which a task resumes, whose producer writes to this cluster."""
 
-    def __init__(self, offsets_file: Path | None) -> None:
-        super().__init__()
-        self._file = offsets_file
-        self._saving = anyio.Lock()
-
-    async def open(self, stack: AsyncExitStack) -> None:
-        if self._file is not None and self._file.exists():
-            try:
-                for record in read_offsets(self._file.read_bytes()):
-                    self.offsets.replay(record.key, record.value)
-            except MalformedOffsetsFile as error:
-                text = f"{self._file} holds no offsets: {error}; move it away to start without offsets"
-                raise KafkaError(ErrorCode.CORRUPT_MESSAGE, text) from error
-
-    async def catch_up(self, *, past_transactions: bool = False) -> None:
-        """Do nothing, because there is no other writer."""
-
-    async def write_configs(self, records: Sequence[StorageRecord]) -> None:
-        self._replay(self.configs.replay, records)
-
-    async def write_statuses(self, records: Sequence[StorageRecord]) -> None:
-        self._replay(self.statuses.replay, records)
-
-    async def write_offsets(self, records: Sequence[StorageRecord], own: ConnectorTopic | None) -> None:
-        self._replay(self.offsets.replay, records)
-        if self._file is not None:
-            async with self._saving:
-                await anyio.to_thread.run_sync(self._save, self._file, self.offsets.records())
-
-    def _replay(self, replay: Callable[[bytes, bytes | None], None], records: Sequence[StorageRecord]) -> None:
-        for record in records:
-            replay(record.key, record.value)
-        self.notify()
-
-    @staticmethod
-    def _save(file: Path, records: Sequence[StorageRecord]) -> None:
-        """Replace the file atomically, so that a full disk loses no offsets."""
-        temporary = file.with_name(file.name + ".new")
-        with temporary.open("wb") as out:
-            out.write(write_offsets(records))
-            out.flush()
-            os.fsync(out.fileno())
-        temporary.replace(file)
+    @abstractmethod
+    async def commit(
+        self, task: TaskId, offsets: OffsetChanges, own: ConnectorTopic | None, topic_ids: TopicIds
+    ) -> None:
+        """Write the offsets of a task, which has written to the topics in `topic_ids` since its last commit."""
 
 
 class KafkaStorage(Storage):
@@ -153,10 +124,11 @@ class KafkaStorage(Storage):
         super().__init__()
         self._producer_settings, self._consumer_settings = producer_settings, consumer_settings
         self._topics = configs, statuses, offsets
+        self._offsets = SourceOffsets()
         self._replays = {
             configs.name: self.configs.replay,
             statuses.name: self.statuses.replay,
-            offsets.name: self.offsets.replay,
+            offsets.name: self._offsets.replay,
         }
         self._next_offsets: dict[TopicPartition, int] = {}
         self._polled = anyio.Event()
@@ -166,6 +138,9 @@ class KafkaStorage(Storage):
         self._partitions = [p for topic in self._topics for p in await self._make(self._admin, topic)]
         self._consumer = await stack.enter_async_context(_reader(self._consumer_settings))
         self._producer = await stack.enter_async_context(Producer(self._producer_settings, linger_ms=0))
+        # The state in memory is that of one cluster. None of it may be written to another, or be mixed with its state.
+        for client in (self._admin, self._consumer, self._producer):
+            await client.network.pin_cluster()
         await self._consumer.assign(self._partitions)
         ends = await self._ends()
         while self._is_lagging(ends):
@@ -188,6 +163,12 @@ class KafkaStorage(Storage):
         """Replay new records until cancelled, or until the consumer raises `KafkaError`."""
         while True:
             await self._read_some()
+
+    async def fail_when_replaced(self) -> None:
+        """Raise `KafkaError` once another cluster has taken the address of this one."""
+        reason = await self._admin.network.wait_until_replaced()
+        text = f"{reason}, which has this worker's connectors and offsets: start the worker again to use the new one"
+        raise KafkaError(ErrorCode.INCONSISTENT_CLUSTER_ID, text)
 
     async def _read_some(self) -> None:
         records = await self._consumer.poll(timeout_ms=100)
@@ -214,7 +195,23 @@ class KafkaStorage(Storage):
     async def write_statuses(self, records: Sequence[StorageRecord]) -> None:
         await self._write(self._topics[1].name, records)
 
-    async def write_offsets(self, records: Sequence[StorageRecord], own: ConnectorTopic | None) -> None:
+    async def offsets_of(self, source: Source) -> list[tuple[Json, Json]]:
+        return await self._read_offsets(source.name, source.own_topic, past_transactions=False)
+
+    async def alter(self, source: Source, offsets: OffsetChanges) -> None:
+        await self._write_offsets(source.name, offsets, source.own_topic)
+
+    async def resume(self, task: TaskId, source: Source, cluster_id: str | None) -> list[tuple[Json, Json]]:
+        return await self._read_offsets(source.name, source.own_topic, past_transactions=True)
+
+    async def commit(
+        self, task: TaskId, offsets: OffsetChanges, own: ConnectorTopic | None, topic_ids: TopicIds
+    ) -> None:
+        await self._write_offsets(task.connector, offsets, own)
+
+    async def _write_offsets(self, connector: str, offsets: OffsetChanges, own: ConnectorTopic | None) -> None:
+        """Write offsets to the connector's topic, if it has one, and to the worker's."""
+        records = [offset_record(connector, partition, offset) for partition, offset in offsets]
         if own is not None:
             with _using(own, WRITE_TIMEOUT_S):
                 async with open_admin(own.settings) as admin:
@@ -224,11 +221,12 @@ class KafkaStorage(Storage):
                         await producer.send_and_wait(own.name, value, key=key)
         await self._write(self._topics[2].name, records)
 
-    async def offsets_of(
-        self, connector: str, own: ConnectorTopic | None, *, past_transactions: bool = False
+    async def _read_offsets(
+        self, connector: str, own: ConnectorTopic | None, *, past_transactions: bool
     ) -> list[tuple[Json, Json]]:
+        await self.catch_up(past_transactions=past_transactions)
         found = SourceOffsets()
-        for pair in await super().offsets_of(connector, own, past_transactions=past_transactions):
+        for pair in self._offsets.of(connector):
             found.replay(*offset_record(connector, *pair))
         if own is not None:
             with _using(own, math.inf if past_transactions else READ_TIMEOUT_S):

@@ -25,7 +25,7 @@ from ottla._common.logs import configure_logging
 from ottla._config.client_file import replacements
 from ottla.client import Consumer, Producer
 from ottla.connect.access import Access, set_default
-from ottla.connect.api import ConnectError
+from ottla.connect.api import ConnectError, RetriableError
 from ottla.connect.runtime import sink, source, topic_sink
 from ottla.connect.runtime.calls import described
 from ottla.connect.runtime.channel import Channel, Message
@@ -33,6 +33,7 @@ from ottla.connect.runtime.parts import Parts, make_parts
 from ottla.connect.runtime.task_topics import TopicCreation
 from ottla.connect.runtime.tolerance import Tolerance
 from ottla.connect.secrets import Redaction
+from ottla.connect.worker.histories import TopicIds
 
 log = logging.getLogger("ottla.connect.tasks")
 
@@ -59,19 +60,19 @@ class WorkerLink:
         await self._channel.send({kind: details})
         await responded.wait()
         if error := self._response.get("error"):
-            raise RuntimeError(error)
+            raise RetriableError(error) if self._response.get("is_retriable") else ConnectError(error)
         return self._response
 
     def on_response(self, message: Message) -> None:
         self._response = message
         self._pending.pop(message["response"]).set()
 
-    async def read_offsets(self) -> source.Offsets:
-        response = await self._request("read_offsets")
+    async def read_offsets(self, cluster_id: str | None) -> source.Offsets:
+        response = await self._request("read_offsets", cluster_id=cluster_id)
         return [(partition, offset) for partition, offset in response["offsets"]]
 
-    async def write_offsets(self, offsets: source.Offsets) -> None:
-        await self._request("write_offsets", offsets=offsets)
+    async def write_offsets(self, offsets: source.Offsets, topic_ids: TopicIds) -> None:
+        await self._request("write_offsets", offsets=offsets, topic_ids=topic_ids)
 
     async def on_topics(self, topics: set[str]) -> None:
         # Report all topics again periodically, because a user may have reset the worker's list of active topics.

@@ -15,19 +15,19 @@ import trio
 from ottla.client import Producer
 from ottla.connect import tasks as making
 from ottla.connect.access import Access
+from ottla.connect.api import ConnectError, RetriableError
 from ottla.connect.plugins import Plugin, UnknownPlugin, find
 from ottla.connect.runtime.calls import described
 from ottla.connect.runtime.channel import Message
 from ottla.connect.runtime.leave_group import remove_dead_member
 from ottla.connect.runtime.loggers import set_level
 from ottla.connect.runtime.logins import ConnectorLogins
-from ottla.connect.runtime.storage import ConnectorTopic, Storage
+from ottla.connect.runtime.storage import ConnectorTopic, Source, Storage
 from ottla.connect.runtime.task_run import TaskRun, run_replay
 from ottla.connect.secrets import Redaction, secrets_of
 from ottla.connect.worker.assignment import Assignment, Members, assignment_of
 from ottla.connect.worker.codec import StorageRecord, TaskId
 from ottla.connect.worker.configs import Config, TargetState, fencing_record, task_records
-from ottla.connect.worker.offsets import offset_record
 from ottla.connect.worker.restarts import Restarts
 from ottla.connect.worker.statuses import State, Status, status_record, topic_record
 from ottla.connect.worker_config import OFFSETS_TOPIC, REPLAY_TIMEOUT
@@ -118,9 +118,19 @@ class Worker:
         texts = await self.resolve(name, config)
         if (topic := self.settings.config.connector_offsets_topic(texts)) is None:
             return None
+        return ConnectorTopic(name=topic, settings=self._producer_settings(config, texts))
+
+    async def source_of(self, name: str, config: Mapping[str, str]) -> Source:
+        """Return what the storage needs to find a source's offsets, or raise `ValueError`."""
+        if not self.is_standalone:
+            return Source(name=name, own_topic=await self.offsets_topic_of(name, config))
+        texts = await self.resolve(name, config)
+        return Source(name=name, config=texts, producer_settings=self._producer_settings(config, texts))
+
+    def _producer_settings(self, config: Mapping[str, str], texts: Mapping[str, str]) -> Mapping[str, str]:
         settings = self.settings.producer_settings(texts, is_operator=self.access_of(config).is_operator)
         self.settings.check_login("producer", settings)
-        return ConnectorTopic(name=topic, settings=settings)
+        return settings
 
     def has_used_providers(self, name: str) -> bool:
         """Return whether any configuration of a connector has used a config provider since this worker started."""
@@ -468,14 +478,16 @@ class Worker:
             self._members_of_groups[task] = member[0], member[1]
             return None
         kind = "read_offsets" if "read_offsets" in message else "write_offsets"
+        config, request = self._task_configs[task], message[kind]
         try:
-            own = await self.offsets_topic_of(task.connector, self._task_configs[task])
             if kind == "read_offsets":
-                found = await self.storage.offsets_of(task.connector, own, past_transactions=True)
-                return {"response": kind, "offsets": found}
-            offsets = message[kind]["offsets"]
-            await self.storage.write_offsets([offset_record(task.connector, p, o) for p, o in offsets], own)
+                source = await self.source_of(task.connector, config)
+                return {"response": kind, "offsets": await self.storage.resume(task, source, request["cluster_id"])}
+            own = await self.offsets_topic_of(task.connector, config)
+            await self.storage.commit(task, request["offsets"], own, request["topic_ids"])
             return {"response": kind}
+        except ConnectError as error:
+            return {"response": kind, "error": str(error), "is_retriable": isinstance(error, RetriableError)}
         except (KafkaError, OSError, ValueError) as error:
             return {"response": kind, "error": f"offsets cannot be {kind[:-8]}: {error}"}
 

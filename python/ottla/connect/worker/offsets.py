@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 from ottla.connect.worker.codec import StorageRecord, compact
 
 Json = Mapping[str, Any]
+OffsetChanges = Sequence[tuple[Json, Json | None]]
+"""Source partitions with their new offsets. None removes an offset."""
 
 
 def partition_key(partition: Json) -> str:
@@ -38,9 +40,8 @@ class SourceOffsets:
     def of(self, connector: str) -> list[tuple[Json, Json]]:
         return list(self._found.get(connector, {}).values())
 
-    def records(self) -> list[StorageRecord]:
-        """Return records for all offsets, so that they can be rewritten."""
-        return [offset_record(name, p, o) for name, kept in self._found.items() for p, o in kept.values()]
+    def connectors(self) -> list[str]:
+        return [name for name, kept in self._found.items() if kept]
 
 
 def offset_record(connector: str, partition: Json, offset: Json | None) -> StorageRecord:
