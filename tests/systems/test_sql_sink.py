@@ -257,6 +257,17 @@ def test_the_stored_offsets_of_a_recreated_topic_are_not_used(server: Any) -> No
     assert logged(server) == [1, 2, 3]
 
 
+@pytest.mark.parametrize(("second", "rejected"), [(None, []), (7, [1])], ids=["repeated", "another-row"])
+def test_a_row_from_before_a_restart_is_not_rejected(server: Any, second: int | None, rejected: list[int]) -> None:
+    server.execute("CREATE TABLE shop.t (id INT PRIMARY KEY, n INT)")
+    with sink(server, connector_class="JdbcSink") as task:
+        put(task, records((None, {"id": 1, "n": 1}), (None, {"id": 2, "n": None})))
+    with sink(server, connector_class="JdbcSink") as task:
+        put(task, records((None, {"id": 1, "n": 1}), (None, {"id": 2, "n": second}), (None, {"id": 3, "n": 3})))
+    assert [record.offset for record, _ in task.context.reported] == rejected
+    assert server.execute("SELECT id, n FROM shop.t ORDER BY id") == [(1, 1), (2, None), (3, 3)]
+
+
 def test_the_records_of_a_restored_log_are_not_skipped_as_duplicates(server: Any) -> None:
     def in_epoch(epoch: int, *numbers: int) -> list[SinkRecord]:
         made = records(*((None, {"n": number}) for number in numbers))

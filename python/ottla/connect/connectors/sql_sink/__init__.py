@@ -26,7 +26,7 @@ from ottla.connect.connectors.sql_sink.config import DebeziumJdbcConfig, JdbcCon
 from ottla.connect.connectors.sql_sink.fencing import Fence
 from ottla.connect.connectors.sql_sink.moves import Moves
 from ottla.connect.connectors.sql_sink.rows import Cell, Write, write_of
-from ottla.connect.connectors.sql_sink.target import DuplicateColumn, Target
+from ottla.connect.connectors.sql_sink.target import DuplicateColumn, DuplicateKey, Target
 from ottla.connect.connectors.sql_sink.widening import ColumnType, as_text_or_bytes, bit_text, is_outdated, would_change
 
 _POSITION = {"next_offset": "int64", "leader_epoch": "int32", "topic_id": "string", "cluster_id": "string"}
@@ -51,6 +51,8 @@ class SqlSinkTask(SinkTask[JdbcConfig]):
         """The tables with several unique indexes."""
         self._opened: set[TopicPartition] = set()
         """A replay has opened only its dead-letter topic, so it does not lock out the connector's tasks."""
+        self._in_doubt: set[TopicPartition] = set()
+        """The partitions whose next rows a previous task may have inserted, without committing their offsets."""
         self._fence = Fence(self._target, f"{self.config.url.path} {self.context.connector}", self._confirm_ownership)
 
     def _confirm_ownership(self) -> None:
@@ -69,6 +71,7 @@ class SqlSinkTask(SinkTask[JdbcConfig]):
         with self._fence.transaction(partitions):  # the transaction of a frozen task would also block ALTER TABLE
             pass
         if not self.config.offsets_table:
+            self._in_doubt.update(partitions)
             return None
         target, row = self._target, self._offset_row(TopicPartition("", 0), Position(0))
         if (columns := target.columns(row.table)) is None:
@@ -140,9 +143,23 @@ class SqlSinkTask(SinkTask[JdbcConfig]):
             raise
         except DataError as error:
             self._moves.memory = memory
+            if isinstance(error, DuplicateKey) and len(records) == len(writes) == 1 and self._was_inserted(*writes[0]):
+                return
             cells = (writes[0][1].key | writes[0][1].values).items() if len(writes) == 1 and "NUL" in str(error) else ()
             names = [name for name, cell in cells if isinstance(cell.value, str) and "\0" in cell.value]
             raise BatchRejected(f"{error}, which {', '.join(names)} has" if names else str(error)) from error
+        # A previous task has written a prefix of each partition, so the doubt ends with the first new row.
+        self._in_doubt.difference_update(record.origin for record, _ in writes)
+
+    def _was_inserted(self, record: SinkRecord, write: Write) -> bool:
+        """Return whether the row that a record conflicts with is its own, from before a crash or a takeover."""
+        if write.action != "INSERT" or record.origin not in self._in_doubt:
+            return False
+        values = [value for value in write.parameters if value is not None]
+        try:
+            return bool(self._target.execute(self._target.dialect.search(write), *values))
+        except (DataError, ConfigError):  # a column's type cannot be compared, or the user may not read the table
+            return False
 
     def _check_order(self, record: SinkRecord, write: Write) -> None:
         """Reject a truncation that could delete newer rows, which other partitions have delivered before it."""
@@ -272,7 +289,9 @@ class JdbcSink(Connector[JdbcConfig]):
     config_type = JdbcConfig
     task_type = SqlSinkTask
     guarantees: ClassVar[tuple[Guarantee, ...]] = (
-        Guarantee("at least once", cannot_prevent="a unique index rejects a repeated row"),
+        Guarantee(
+            "at least once", cannot_prevent="a unique index rejects a repeated row, unless the stored one equals it"
+        ),
         Guarantee("last record wins", when="`insert.mode=upsert`"),
         Guarantee("exactly once", when="`offsets.table`"),
     )

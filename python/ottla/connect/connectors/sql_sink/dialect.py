@@ -66,6 +66,12 @@ class Dialect:
             parts.append(f"PRIMARY KEY ({', '.join(map(self.quote, write.key))})")
         return f"CREATE TABLE IF NOT EXISTS {self.table(write.table)} ({', '.join(parts)})"
 
+    def search(self, write: Write) -> str:
+        """Return a query for a row with all values of a write. Its placeholders match the non-null `write.parameters`."""
+        cells = (*write.values.items(), *write.key.items())
+        conditions = [self.quote(name) + (" IS NULL" if cell.value is None else " = %s") for name, cell in cells]
+        return f"SELECT 1 FROM {self.table(write.table)} WHERE {' AND '.join(conditions)} LIMIT 1"
+
     def statement(self, write: Write, *, has_other_keys: bool = False) -> str:
         """Return the statement whose placeholders match `write.parameters`.
 

@@ -38,6 +38,10 @@ class Unsupported(ConnectError):
     """The server lacks a function."""
 
 
+class DuplicateKey(DataError):
+    """A unique index already has the row's value."""
+
+
 class DuplicateColumn(RetriableError):
     """Another task has added the column, or the database takes its name for that of another one."""
 
@@ -77,6 +81,8 @@ class Target:
             if code == 1690 and str(UINT64_MAX) in message:  # see `Dialect.statement`
                 problem = "a row with another key has the same value in a unique index"
                 raise DataError(f"the database rejected the row: {problem}") from error
+            if code in ("23505", 1062):
+                raise DuplicateKey(f"the database rejected the row: {message}") from error
             is_bad_row = isinstance(error, self._driver.DataError | self._driver.IntegrityError) or code in _BAD_ROW
             if is_bad_row or "can not be used with MySQL" in message:
                 raise DataError(f"the database rejected the row: {message}") from error
