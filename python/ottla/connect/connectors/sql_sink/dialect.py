@@ -67,7 +67,7 @@ class Dialect:
         return f"CREATE TABLE IF NOT EXISTS {self.table(write.table)} ({', '.join(parts)})"
 
     def search(self, write: Write) -> str:
-        """Return a query for a row with all values of a write. Its placeholders match the non-null `write.parameters`."""
+        """Return a query for a row with a write's values. It takes the non-null `write.parameters`."""
         cells = (*write.values.items(), *write.key.items())
         conditions = [self.quote(name) + (" IS NULL" if cell.value is None else " = %s") for name, cell in cells]
         return f"SELECT 1 FROM {self.table(write.table)} WHERE {' AND '.join(conditions)} LIMIT 1"
