@@ -99,6 +99,7 @@ def test_a_new_cluster_gets_everything_and_the_first_one_continues(folder: Folde
         assert folder.copy("b", second) == ["a", "b"]
         assert "has no offsets for the cluster" in folder.log
         assert folder.copy("c", first) == ["a", "b", "c"]
+        assert "continues at its offsets for the cluster" in folder.log
 
 
 def test_a_new_cluster_with_the_same_id_gets_everything(folder: Folder) -> None:
@@ -187,6 +188,7 @@ def test_offsets_without_a_cluster_count_only_where_the_topic_has_records(
     assert warning in folder.log
 
 
+@pytest.mark.soak
 def test_a_reset_leaves_the_offsets_of_another_cluster(folder: Folder) -> None:
     with embedded() as first, embedded() as second:
         folder.copy("a", first)

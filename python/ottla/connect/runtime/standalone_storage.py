@@ -88,6 +88,14 @@ class StandaloneStorage(Storage):
             await self._verify(destination, source.name, await self._history_in(destination, source))
             history = await self._history_in(destination, source)
         self._writers[task] = _Writer(source, history)
+        if history.offsets and (latest := self._histories.of(source.name)[-1]) is not history:
+            log.warning(
+                "%s continues at its offsets for the cluster %s. It has run against %s since, and what its source has "
+                "discarded in the meantime is only there",
+                source.name,
+                history.cluster_id,
+                latest.cluster_id,
+            )
         if history.offsets:  # they may have been assigned to this cluster just now
             await self._save(source.name, history)
         return list(history.offsets.values())
