@@ -107,10 +107,11 @@ def page() -> str:
         "\n".join(deviations()),
         "By default, `ottla serve` listens on `127.0.0.1:9092` (Kafka: all addresses), because authentication is off. "
         "It stores its data in `./ottla-data` (Kafka: `/tmp/kafka-logs`), which survives a reboot. Without "
-        "`advertised.listeners`, it advertises the address that the client connected to (Kafka: the host name), which "
-        "is correct unless addresses are translated. On a node that was formatted as a single broker, internal topics "
-        "have one replica regardless of `offsets.topic.replication.factor` and similar settings, because Kafka's "
-        "default of three is impossible there.",
+        "`advertised.listeners`, a single broker that listens on all addresses advertises the address that the client "
+        "connected to (Kafka: the host name), which is correct unless addresses are translated. "
+        "On a node that was formatted as a single broker, internal topics have one replica regardless of "
+        "`offsets.topic.replication.factor` and similar settings, because Kafka's default of three is impossible "
+        "there.",
         "In a cluster, `broker.heartbeat.interval.ms` is 500 (Kafka: 2000) and `broker.session.timeout.ms` is 2500 "
         "(Kafka: 9000), so that an unresponsive broker is replaced sooner. Ottla nodes and Kafka nodes cannot be "
         "mixed in one cluster, but a stopped cluster [can be swapped](migrate.md#replacing-a-kafka-cluster-in-place).",

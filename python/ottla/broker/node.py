@@ -27,11 +27,11 @@ from ottla.broker.config.endpoints import Endpoint
 from ottla.broker.config.protection import check_misplaced, check_protection
 from ottla.broker.config.roles import (
     Membership,
+    advertised_endpoint,
     advertised_listeners,
     check_alone,
     client_listeners,
     membership,
-    tls_host_names,
 )
 from ottla.broker.controller.kafka_takeover import Takeover, inspect_directories, remove_kafka_marker
 from ottla.broker.controller.single_node import SingleNode
@@ -40,7 +40,6 @@ from ottla.broker.coordinator.wiring import register_find_coordinator
 from ottla.broker.groups.lag import GroupLag
 from ottla.broker.groups.wiring import Groups
 from ottla.broker.health import ControllerRole, Health
-from ottla.broker.metadata.core.records import Endpoint as RegisteredEndpoint
 from ottla.broker.metadata.runtime import MetadataPublisher, Published
 from ottla.broker.metadata.wiring import Metadata
 from ottla.broker.network.connection import Connection
@@ -123,17 +122,6 @@ def _bound(endpoint: Endpoint, sock: socket.socket) -> Endpoint:
     return Endpoint(name=endpoint.name, host=endpoint.host, port=sock.getsockname()[1])
 
 
-def _registered(endpoint: Endpoint, protocol: str, host: str) -> RegisteredEndpoint:
-    """Convert a listener for the broker's registration, replacing a wildcard address with `host`."""
-    is_every = endpoint.host in ("", "0.0.0.0", "::")
-    return RegisteredEndpoint(
-        name=endpoint.name,
-        host=host if is_every else endpoint.host,
-        port=endpoint.port,
-        security_protocol=PROTOCOLS.index(protocol),
-    )
-
-
 def _load_config(settings: Mapping[str, str]) -> BrokerConfig:
     in_cluster = CLUSTER_DEFAULTS if settings.get("controller.quorum.voters") else {}
     return BrokerConfig.load({**in_cluster, **settings})
@@ -179,8 +167,9 @@ class BrokerServer:
             peers,
             cluster_id=dirs.cluster_id,
             directory_ids=dirs.directory_ids.values(),
-            advertised={**tls_host_names(listeners, protocols), **advertised},
-            registered=[_registered(advertised.get(n, e), protocols[n], controller.host) for n, e in listeners.items()],
+            advertised={name: advertised_endpoint(bound, advertised.get(name)) for name, bound in listeners.items()},
+            default_host=controller.host,
+            security_protocols={name: PROTOCOLS.index(protocols[name]) for name in listeners},
         )
         lifecycle = self._metadata.lifecycle
         self._storage = Storage(

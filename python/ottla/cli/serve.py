@@ -19,7 +19,7 @@ def serve(**options: Any) -> None:
 
     In increasing precedence: --config, environment variables (OTTLA_LOG_RETENTION_MS sets log.retention.ms), --set,
     the other options. --kafka-env adds KAFKA_* variables after --config.
-    Without advertised.listeners, the broker advertises the address that a client connected to.
+    Without advertised.listeners, the broker advertises --host; alone on 0.0.0.0, the address a client connected to.
 
     Example: ottla serve --port 9092 --data-dir ./data --set num.partitions=6
 

@@ -7,7 +7,7 @@ import pytest
 from ottla.broker.command_line import parse
 from ottla.broker.config import BrokerConfig
 from ottla.broker.config.endpoints import parse_endpoints
-from ottla.broker.config.roles import membership, tls_host_names
+from ottla.broker.config.roles import advertised_endpoint, membership
 
 VOTERS = ["--quorum-voters", "1@localhost:19093,2@localhost:19094"]
 
@@ -39,7 +39,18 @@ def test_the_metrics_port_follows_the_default_host() -> None:
     assert settings["listeners"] == "A://:1"
 
 
-def test_a_tls_listener_advertises_its_dns_name() -> None:
-    listeners = {one.name: one for one in parse_endpoints("A://vm:1,B://10.0.0.1:2,C://[::1]:3,D://:4,E://vm:5")}
-    protocols = dict.fromkeys("ABCD", "SASL_SSL") | {"E": "PLAINTEXT"}
-    assert list(tls_host_names(listeners, protocols)) == ["A"]
+@pytest.mark.parametrize(
+    ("bound", "configured", "advertised"),
+    [
+        ("A://vm:1", "", "A://vm:1"),
+        ("A://[::1]:1", "", "A://[::1]:1"),
+        ("A://0.0.0.0:1", "", "A://:1"),
+        ("A://[::]:1", "A://[::]:2", "A://:2"),
+        ("A://vm:1", "A://:0", "A://vm:1"),
+        ("A://vm:1", "A://proxy:2", "A://proxy:2"),
+    ],
+    ids=["name", "address", "wildcard", "advertised wildcard", "omitted parts", "advertised"],
+)
+def test_a_listener_advertises_its_configured_host(bound: str, configured: str, advertised: str) -> None:
+    entry = next(iter(parse_endpoints(configured)), None)
+    assert str(advertised_endpoint(parse_endpoints(bound)[0], entry)) == advertised

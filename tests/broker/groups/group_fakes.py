@@ -11,6 +11,7 @@ from ottla._common.topics import CONSUMER_OFFSETS
 from ottla._protocol.codec import decode_request, decode_response, encode_request, encode_response
 from ottla._protocol.versions import ApiKey
 from ottla.broker.batching import RequestBatch
+from ottla.broker.config.endpoints import Endpoint
 from ottla.broker.coordinator.core.partitioning import partition_of
 from ottla.broker.coordinator.runtime import CoordinatorRuntime
 from ottla.broker.coordinator.wiring import register_find_coordinator
@@ -95,7 +96,9 @@ async def call_handler(
     unused: Any = None
     handlers = Handlers()
     register_group_apis(handlers, unused, metadata, coordinator, unused)
-    register_find_coordinator(handlers, BrokerEndpoints(metadata, {}), [coordinator], is_share_partition_key)
+    advertised = {"PLAINTEXT": Endpoint(name="PLAINTEXT", host="127.0.0.1", port=9092)}
+    endpoints = BrokerEndpoints(metadata, advertised, default_host="localhost", is_alone=lambda: True)
+    register_find_coordinator(handlers, endpoints, [coordinator], is_share_partition_key)
     context = SimpleNamespace(
         version=version,
         client_id=client_id,

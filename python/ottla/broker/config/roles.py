@@ -52,13 +52,21 @@ def client_listeners(config: BrokerConfig) -> tuple[Endpoint, ...]:
     return tuple(listeners)
 
 
-def tls_host_names(listeners: Mapping[str, Endpoint], protocols: Mapping[str, str]) -> dict[str, Endpoint]:
-    """Return the TLS listeners whose host is a DNS name. Their certificate may be valid only for that name."""
-    return {
-        name: endpoint
-        for name, endpoint in listeners.items()
-        if protocols[name].endswith("SSL") and ":" not in endpoint.host and endpoint.host.strip("0123456789.")
-    }
+def advertised_endpoint(bound: Endpoint, configured: Endpoint | None) -> Endpoint:
+    """Return the address that a listener advertises. Its host is empty if the settings name only a wildcard.
+
+    Args:
+        bound: The listener, with the port that it has bound.
+        configured: Its entry in `advertised.listeners`, which may omit the host or the port.
+    """
+    wanted = configured or bound
+    host = next((host for host in (wanted.host, bound.host) if not _is_wildcard(host)), "")
+    return Endpoint(name=bound.name, host=host, port=wanted.port or bound.port)
+
+
+def _is_wildcard(host: str) -> bool:
+    """Return whether a host stands for all interfaces: it is empty, or a spelling of `0.0.0.0` or `::`."""
+    return not host.strip("0.:")
 
 
 def advertised_listeners(config: BrokerConfig) -> dict[str, Endpoint]:
@@ -159,7 +167,7 @@ def membership(config: BrokerConfig, *, node_id: int) -> Membership | None:
         return Membership(node_id=node_id, is_broker=is_broker, voters=voters, listener=None)
     advertised = advertised_listeners(config).get(listener.name, listener)
     host, port = voters.get(node_id, (advertised.host, advertised.port))
-    endpoint = Endpoint(name=listener.name, host=socket.getfqdn() if host in ("", "0.0.0.0", "::") else host, port=port)
+    endpoint = Endpoint(name=listener.name, host=socket.getfqdn() if _is_wildcard(host) else host, port=port)
     return Membership(node_id=node_id, is_broker=is_broker, voters=voters, listener=listener, endpoints=(endpoint,))
 
 

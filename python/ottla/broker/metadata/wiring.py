@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import uuid
 from collections import Counter
-from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping
 
 import trio
 
@@ -43,20 +43,30 @@ class Metadata:
         cluster_id: str,
         directory_ids: Collection[uuid.UUID],
         advertised: Mapping[str, Endpoint],
-        registered: Sequence[RegisteredEndpoint],
+        default_host: str,
+        security_protocols: Mapping[str, int],
     ) -> None:
         """Create the components and register their handlers.
 
         Args:
             advertised: See `BrokerEndpoints`.
-            registered: The listeners with which the broker registers.
+            default_host: See `BrokerEndpoints`.
+            security_protocols: The number of each listener's protocol, by listener name.
         """
         self._metadata, self._controller, self._peers = metadata, controller, peers
         self._liveness = Liveness(peers)
         self.wait_taken_over: Callable[[Iterable[TopicImage]], Awaitable[None]] | None = None
         """See `MetadataApi`."""
         self._changes: Counter[str] = Counter()
-        self.endpoints = BrokerEndpoints(metadata, advertised)
+        self.endpoints = BrokerEndpoints(
+            metadata, advertised, default_host, lambda: controller.is_alone(metadata.image)
+        )
+        registered = [
+            RegisteredEndpoint(
+                name=name, host=at.host or default_host, port=at.port, security_protocol=security_protocols[name]
+            )
+            for name, at in advertised.items()
+        ]
         self.lifecycle = BrokerLifecycle(
             controller,
             metadata,

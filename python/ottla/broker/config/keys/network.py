@@ -14,7 +14,8 @@ NETWORK_KEYS: Final[tuple[ConfigKey, ...]] = (
         None,
         HIGH,
         "The address that each listener advertises to clients. If unset, the addresses in listeners are used; for an "
-        "unspecified host, the address that the client connected to.",
+        "unspecified host, a node that is the whole cluster advertises the address that the client connected to, and "
+        "any other its host name.",
         valid=unique_list(),
     ),
     unused(
