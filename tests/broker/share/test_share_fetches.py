@@ -191,6 +191,30 @@ def test_the_result_of_an_acknowledgement_is_reported_however_late() -> None:
     run(test)
 
 
+@pytest.mark.parametrize(
+    ("written", "reported"),
+    [
+        (ErrorCode.NOT_COORDINATOR, ErrorCode.COORDINATOR_NOT_AVAILABLE),
+        (ErrorCode.NETWORK_EXCEPTION, ErrorCode.COORDINATOR_NOT_AVAILABLE),
+        (ErrorCode.FENCED_LEADER_EPOCH, ErrorCode.NOT_LEADER_OR_FOLLOWER),
+        (ErrorCode.FENCED_STATE_EPOCH, ErrorCode.NOT_LEADER_OR_FOLLOWER),
+        (ErrorCode.CLUSTER_AUTHORIZATION_FAILED, ErrorCode.UNKNOWN_SERVER_ERROR),
+    ],
+    ids=["moved", "unreachable", "newer leader", "newer state", "unexpected"],
+)
+def test_a_failed_state_write_is_translated_for_the_member(written: ErrorCode, reported: ErrorCode) -> None:
+    async def test(world: World) -> None:
+        world.native.high_watermark = 8
+        member = Member(world)
+        assert (await member.fetch())[AT].acquired
+        world.write_error = written
+        accepted = {AT: [Acknowledgement(5, 5, (int(AcknowledgeType.ACCEPT),))]}
+        errors = await result_of(member.fetches.acknowledge(MEMBER, accepted, may_renew=False).result())
+        assert errors[AT].code is reported
+
+    run(test)
+
+
 def test_settings_changed_during_a_waiting_fetch_apply() -> None:
     async def test(world: World) -> None:
         member = Member(world)

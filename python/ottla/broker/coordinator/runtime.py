@@ -44,7 +44,7 @@ from ottla.broker.coordinator.delegation import Delegation
 from ottla.broker.network.pending_reply import PendingReply, result_of
 from ottla.broker.observability.event_log import EventLog
 from ottla.broker.tasks import start_unless_stopped
-from ottla.errors import ErrorCode, KafkaError
+from ottla.errors import ErrorCode, KafkaError, code_of
 
 if TYPE_CHECKING:
     from ottla._native import CommitGate, RecordBatch
@@ -498,10 +498,11 @@ class CoordinatorRuntime(Generic[M]):
             try:
                 served.log.append(batch)
             except Exception as error:
-                code = error.code if isinstance(error, KafkaError) else ErrorCode.UNKNOWN_SERVER_ERROR
+                code = code_of(error) if isinstance(error, KafkaError | OSError) else ErrorCode.UNKNOWN_SERVER_ERROR
                 if code is ErrorCode.OFFSET_OUT_OF_RANGE:
                     raise
-                if code is ErrorCode.UNKNOWN_SERVER_ERROR:
+                is_unexplained = coordinator_error(code) is ErrorCode.UNKNOWN_SERVER_ERROR and code not in TOO_LARGE
+                if is_unexplained or isinstance(error, OSError):
                     log.error("coordinator_append_failed", topic=self._topic, partition=served.partition, error=error)
                 served.on_write_lost()
                 replies += shard.on_append_failed(code, self._clock())

@@ -22,6 +22,7 @@ from ottla.broker.config.group import ASSIGN_ALL, GROUP_KEYS
 from ottla.broker.config.group_overrides import GROUP_RESOURCE, group_settings
 from ottla.broker.config.keys.modern_group import CONSUMER_ASSIGNORS
 from ottla.broker.coordinator.coordinated_topic import CoordinatedTopic
+from ottla.broker.coordinator.core.shard import coordinator_error
 from ottla.broker.coordinator.runtime import CoordinatorRuntime
 from ottla.broker.groups.commit_grants import CommitGrants
 from ottla.broker.groups.core.config import (
@@ -247,9 +248,12 @@ class GroupCoordinator:
         native = self._plane.partition(CONSUMER_OFFSETS, partition)
         if native is None:
             raise KafkaError(ErrorCode.NOT_COORDINATOR)
-        return native.begin_verification(
-            producer_id, producer_epoch, supports_epoch_bump=supports_epoch_bump, now_ms=now_ms()
-        )
+        try:
+            return native.begin_verification(
+                producer_id, producer_epoch, supports_epoch_bump=supports_epoch_bump, now_ms=now_ms()
+            )
+        except KafkaError as error:
+            raise KafkaError(coordinator_error(error.code), error.message) from error
 
     async def ensure_topic(self) -> None:
         """Create `__consumer_offsets` unless it exists. On failure, raise `KafkaError` (COORDINATOR_NOT_AVAILABLE)."""

@@ -26,7 +26,7 @@ from ottla.broker.share.core.partition import Acquired
 from ottla.broker.share.core.sessions import SessionKey, ShareKey, ShareSession, ShareSessions, TopicPartition
 from ottla.broker.share.metrics import ShareCounters
 from ottla.broker.share.reads import Chunk, Read, ShareReads
-from ottla.broker.share.runtime import LedSharePartition, SharePartitions
+from ottla.broker.share.runtime import LedSharePartition, SharePartitions, member_error
 from ottla.broker.share.settings import ShareGroupSettings, ShareSettingsTable
 from ottla.errors import ErrorCode, KafkaError, code_of
 
@@ -87,7 +87,7 @@ class Acknowledging:
 
     def _on_written(self, led: LedSharePartition, error: ErrorCode) -> None:
         if error is not ErrorCode.NONE:
-            self.errors[led.at] = KafkaError(error)
+            self.errors[led.at] = KafkaError(member_error(error))
         del self._waiting[led]
         if not self._waiting and self._reply is not None:
             self._reply.complete(self.errors.copy)

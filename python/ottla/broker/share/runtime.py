@@ -70,6 +70,30 @@ _TRANSIENT: Final = frozenset(
     }
 )
 """Transient errors of the share coordinator. Clients do not expect them as partition errors."""
+_FENCED: Final = (ErrorCode.FENCED_LEADER_EPOCH, ErrorCode.FENCED_STATE_EPOCH)
+_EXPECTED_BY_MEMBERS: Final = frozenset(
+    {
+        ErrorCode.GROUP_ID_NOT_FOUND,
+        ErrorCode.KAFKA_STORAGE_ERROR,
+        ErrorCode.NOT_LEADER_OR_FOLLOWER,
+        ErrorCode.UNKNOWN_TOPIC_ID,
+        ErrorCode.UNKNOWN_TOPIC_OR_PARTITION,
+    }
+)
+
+
+def member_error(error: ErrorCode) -> ErrorCode:
+    """Map any failure to read or write a share partition's state to an error that the group's members expect.
+
+    Source: Kafka's `SharePartition.fetchPersisterError`.
+    """
+    if error in _EXPECTED_BY_MEMBERS:
+        return error
+    if error in _TRANSIENT:
+        return ErrorCode.COORDINATOR_NOT_AVAILABLE
+    if error in _FENCED:
+        return ErrorCode.NOT_LEADER_OR_FOLLOWER
+    return ErrorCode.UNKNOWN_SERVER_ERROR
 
 
 class History(Struct):
@@ -414,9 +438,7 @@ class SharePartitions:
         except KafkaError as error:
             if error.code in _TRANSIENT:
                 raise KafkaError(ErrorCode.NOT_LEADER_OR_FOLLOWER, error.message) from None
-            if error.code is ErrorCode.INVALID_REQUEST:
-                raise KafkaError(ErrorCode.UNKNOWN_SERVER_ERROR, error.message) from None
-            raise
+            raise KafkaError(member_error(error.code), str(error)) from None
         machine = await self._machine(key, native, state, settings)
         start = machine.start_offset
         log.debug("share_partition_loaded", group=key.group_id, topic=topic, partition=key.partition, start=start)

@@ -19,7 +19,7 @@ from ottla._protocol.messages.txn_offset_commit import (
     TxnOffsetCommitResponsePartition,
     TxnOffsetCommitResponseTopic,
 )
-from ottla.broker.coordinator.core.shard import Producer, coordinator_error
+from ottla.broker.coordinator.core.shard import Producer
 from ottla.broker.groups.core.transactional_offsets import txn_commit_error
 from ottla.broker.groups.entries import merged
 from ottla.broker.groups.forks import within_shared_past
@@ -30,11 +30,10 @@ from ottla.broker.metadata.runtime import MetadataPublisher
 from ottla.broker.network.context import RequestContext
 from ottla.broker.network.pending_reply import Get, PendingReply, chained, finished
 from ottla.broker.transactions.verifier import (
-    OFFSETS_ABORTABLE_FROM,
     OFFSETS_ADD_FROM,
     Results,
     TransactionVerifier,
-    transaction_error,
+    offsets_error,
 )
 from ottla.errors import ErrorCode, KafkaError
 
@@ -61,7 +60,7 @@ class TxnOffsetApi:
             try:
                 response: TxnOffsetCommitResponse = get()
             except KafkaError as failure:
-                code = coordinator_error(failure.code)
+                code = failure.code
                 if code is ErrorCode.COORDINATOR_LOAD_IN_PROGRESS and context.version < _LOADING_KNOWN_FROM:
                     code = ErrorCode.COORDINATOR_NOT_AVAILABLE
                 response = txn_commit_error(accepted, code)
@@ -120,9 +119,7 @@ class TxnOffsetApi:
 
         def write(results: Results) -> object | PendingReply:
             if results[at] is not ErrorCode.NONE:
-                raise KafkaError(
-                    transaction_error(results[at], knows_abortable=context.version >= OFFSETS_ABORTABLE_FROM)
-                )
+                raise KafkaError(offsets_error(results[at], version=context.version))
             return self.groups.runtime.write_nowait(
                 partition,
                 lambda machine, token, now: machine.transactional_offsets.commit(
@@ -132,5 +129,14 @@ class TxnOffsetApi:
 
         if not guard:
             return write({at: ErrorCode.NONE})
-        found = self.verifier.add_or_verify(request.transactional_id, producer_id, epoch, [at], adds=adds)
+        verify = partial(self.verifier.add_or_verify, request.transactional_id, producer_id, epoch, [at], adds=adds)
+
+        def results_of(get: Get) -> Results:
+            try:
+                results: Results = get()
+            except KafkaError as failure:
+                return {at: failure.code}
+            return results
+
+        found = finished(verify, results_of)
         return chained(found, write) if isinstance(found, PendingReply) else write(found)

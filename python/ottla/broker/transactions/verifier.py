@@ -90,6 +90,16 @@ def produce_error(error: ErrorCode, *, version: int) -> tuple[ErrorCode, str | N
     return known, None
 
 
+def offsets_error(error: ErrorCode, *, version: int) -> ErrorCode:
+    """Map the transaction coordinator's error to the error for a TxnOffsetCommit response of this version."""
+    if error is ErrorCode.NETWORK_EXCEPTION:
+        # The group's coordinator is the right one, so the client should retry without looking for another.
+        return ErrorCode.COORDINATOR_LOAD_IN_PROGRESS
+    if error in (ErrorCode.REQUEST_TIMED_OUT, ErrorCode.UNKNOWN_TOPIC_OR_PARTITION):
+        return ErrorCode.COORDINATOR_NOT_AVAILABLE
+    return transaction_error(error, knows_abortable=version >= OFFSETS_ABORTABLE_FROM)
+
+
 class TransactionVerifier:
     """Verifies transactional writes. Only a request to another broker needs a task."""
 

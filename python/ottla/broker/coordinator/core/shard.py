@@ -433,22 +433,38 @@ def _is_exclusive(batch: Batch) -> bool:
     return batch.producer is not None or batch.marker is not None
 
 
-_COORDINATOR_ERRORS = {
-    ErrorCode.NETWORK_EXCEPTION: ErrorCode.COORDINATOR_LOAD_IN_PROGRESS,
-    ErrorCode.UNKNOWN_TOPIC_OR_PARTITION: ErrorCode.COORDINATOR_NOT_AVAILABLE,
-    ErrorCode.NOT_ENOUGH_REPLICAS: ErrorCode.COORDINATOR_NOT_AVAILABLE,
-    ErrorCode.REQUEST_TIMED_OUT: ErrorCode.COORDINATOR_NOT_AVAILABLE,
-    ErrorCode.NOT_LEADER_OR_FOLLOWER: ErrorCode.NOT_COORDINATOR,
-    ErrorCode.KAFKA_STORAGE_ERROR: ErrorCode.NOT_COORDINATOR,
-    ErrorCode.MESSAGE_TOO_LARGE: ErrorCode.UNKNOWN_SERVER_ERROR,
-    ErrorCode.RECORD_LIST_TOO_LARGE: ErrorCode.UNKNOWN_SERVER_ERROR,
-    ErrorCode.INVALID_FETCH_SIZE: ErrorCode.UNKNOWN_SERVER_ERROR,
-}
+_EXPECTED_BY_CLIENTS: Final = frozenset(
+    {
+        ErrorCode.NOT_COORDINATOR,
+        ErrorCode.COORDINATOR_NOT_AVAILABLE,
+        ErrorCode.COORDINATOR_LOAD_IN_PROGRESS,
+        # The log rejects transactional offsets and markers with these, which are about the client's own transaction.
+        ErrorCode.INVALID_PRODUCER_EPOCH,
+        ErrorCode.INVALID_TXN_STATE,
+        ErrorCode.TRANSACTION_COORDINATOR_FENCED,
+    }
+)
+_NOT_LED_HERE: Final = frozenset(
+    {
+        ErrorCode.NOT_LEADER_OR_FOLLOWER,
+        ErrorCode.KAFKA_STORAGE_ERROR,
+        # A shard names its leader epoch in each append, and the data plane learns of a new epoch before the shard does.
+        ErrorCode.FENCED_LEADER_EPOCH,
+        ErrorCode.UNKNOWN_LEADER_EPOCH,
+    }
+)
 
 
 def coordinator_error(error: ErrorCode) -> ErrorCode:
-    """Map an error of the underlying partition to the error that the coordinator's client receives.
+    """Map any error of the underlying partition to one that the coordinator's clients expect.
 
-    Source: Kafka's `CoordinatorOperationExceptionHelper`.
+    The codes are those of Kafka's `CoordinatorOperationExceptionHelper`, except that Kafka passes on the errors that it
+    does not list. Clients treat those as fatal, even if they are retriable in a Produce response.
     """
-    return _COORDINATOR_ERRORS.get(error, error)
+    if error in _EXPECTED_BY_CLIENTS:
+        return error
+    if error in _NOT_LED_HERE:
+        return ErrorCode.NOT_COORDINATOR
+    if error.retriable:
+        return ErrorCode.COORDINATOR_NOT_AVAILABLE
+    return ErrorCode.UNKNOWN_SERVER_ERROR
