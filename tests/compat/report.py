@@ -113,7 +113,10 @@ def page() -> str:
         "`offsets.topic.replication.factor` and similar settings, because Kafka's default of three is impossible "
         "there.",
         "In a cluster, `broker.heartbeat.interval.ms` is 500 (Kafka: 2000) and `broker.session.timeout.ms` is 2500 "
-        "(Kafka: 9000), so that an unresponsive broker is replaced sooner. Ottla nodes and Kafka nodes cannot be "
+        "(Kafka: 9000), so that an unresponsive broker is replaced sooner. A broker's `default.replication.factor`, "
+        "`num.partitions`, `min.insync.replicas` and `delete.topic.enable` "
+        "[also count](operations.md#settings-of-brokers-and-controllers) where Kafka reads only the controller's. "
+        "Ottla nodes and Kafka nodes cannot be "
         "mixed in one cluster, but a stopped cluster [can be swapped](migrate.md#replacing-a-kafka-cluster-in-place).",
         "Producer ids begin at the Unix time in microseconds, also after a restart or a change of controller. So a "
         "copy of a data directory [issues none twice](decisions/histories.md), and producers that move from another "

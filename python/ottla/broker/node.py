@@ -23,6 +23,7 @@ from ottla._native import DataPlane
 from ottla.broker.batching import RequestBatch
 from ottla.broker.config import BrokerConfig, check_broker_config
 from ottla.broker.config.bucket import URL, check_bucket_settings, check_needs_no_bucket
+from ottla.broker.config.controller_settings import CLUSTER_DEFAULTS
 from ottla.broker.config.endpoints import Endpoint
 from ottla.broker.config.protection import check_misplaced, check_protection
 from ottla.broker.config.roles import (
@@ -85,8 +86,6 @@ if TYPE_CHECKING:
 
 log = EventLog("server")
 
-CLUSTER_DEFAULTS: Final = {"broker.heartbeat.interval.ms": "500", "broker.session.timeout.ms": "2500"}
-"""Shorter than Kafka's defaults (2 s and 9 s), because an unresponsive broker blocks its clients until it is fenced."""
 LOADING_TIMEOUT_S: Final = 1
 """How long startup waits for the coordinators to load before it accepts clients."""
 LEAVING_S: Final = 10.0
@@ -308,6 +307,7 @@ class BrokerServer:
         await self._storage.check_directories(self._inventory)
         await in_thread(self._storage.strays.count_all)
         services.start_soon(self._replication.manager.run)
+        await self._controller.seed_defaults(publisher)
 
         begin = partial(last_registration.begin, publisher.incarnation_id, publisher.registration, found)
         await self._metadata.lifecycle.start(previous_broker_epoch=await in_thread(begin))

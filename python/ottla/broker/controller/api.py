@@ -29,6 +29,7 @@ from ottla._protocol.messages.delete_topics import (
 )
 from ottla._protocol.versions import ApiKey
 from ottla.broker.clock import clock_held
+from ottla.broker.controller.core.replication_control import deletion_disabled
 from ottla.broker.metadata.channel import ControllerChannel
 from ottla.broker.metadata.runtime import MetadataPublisher
 from ottla.broker.network.context import RequestContext
@@ -89,6 +90,9 @@ class TopicApi:
         )
 
     async def handle_delete_topics(self, context: RequestContext, request: DeleteTopicsRequest) -> DeleteTopicsResponse:
+        if not self.metadata.config.boolean("delete.topic.enable"):
+            # Kafka checks only the controller's setting. A deletion cannot be undone, so the broker's counts too.
+            return _for_version(deletion_disabled(request), context.version)
         failed = TIMED_OUT
         with clock_held(), trio.move_on_after(max(request.timeout_ms, 0) / 1000):
             try:

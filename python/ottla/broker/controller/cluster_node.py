@@ -22,8 +22,18 @@ from msgspec.structs import replace
 
 from ottla._native import QuorumNotLeaderError
 from ottla._protocol.messages.broker_heartbeat import BrokerHeartbeatRequest
+from ottla._protocol.messages.create_mirror_topics import CreateMirrorTopicsRequest
+from ottla._protocol.messages.create_topics import CreateTopicsRequest
 from ottla._protocol.messages.describe_quorum import DescribeQuorumRequest
 from ottla.broker.config import BrokerConfig
+from ottla.broker.config.controller_settings import (
+    ControllerSettings,
+    TopicDefaults,
+    auto_creation_defaults,
+    controller_settings,
+    creation_defaults,
+    overridden,
+)
 from ottla.broker.config.roles import Membership
 from ottla.broker.controller import messages
 from ottla.broker.controller.fork import Fork
@@ -38,11 +48,13 @@ from ottla.broker.controller.runtime import ControllerRuntime, MetadataFollower
 from ottla.broker.controller.service import ControllerService
 from ottla.broker.controller.single_node import quorum_settings
 from ottla.broker.controller.tail import MetadataTail
+from ottla.broker.controller.topic_defaults import seed_min_isr, with_defaults
 from ottla.broker.metadata.core.features import supported_feature_ranges
 from ottla.broker.metadata.core.image import MetadataImage
 from ottla.broker.metadata.core.records import MetadataRecord, NoOpRecord
 from ottla.broker.metadata.last_registration import LastRegistration
 from ottla.broker.metadata.metrics import controller_families, image_families, replication_families
+from ottla.broker.metadata.runtime import MetadataPublisher
 from ottla.broker.observability.event_log import EventLog
 from ottla.broker.observability.metrics import Family
 from ottla.broker.rpc.connection import ConnectionLost
@@ -154,6 +166,11 @@ class ClusterNode:
         self._is_seeking = False
         self._rejections: dict[int, str] = {}
         """The reason for each controller's rejection of this node, by node id."""
+        self._settings = controller_settings(config)
+        self._controller_settings: dict[int, ControllerSettings] = {}
+        """The settings that each controller last reported, by node id."""
+        if membership.is_controller:
+            self._controller_settings[membership.node_id] = self._settings
         self._directory_id = directory_id
         self._listener_name = next(iter(config.names("controller.listener.names")), "CONTROLLER").upper()
         self._duplicate_until_s = (
@@ -178,6 +195,7 @@ class ClusterNode:
                 self._fork,
                 node_id=membership.node_id,
                 broker_listener_name=inter_broker_security(config).name,
+                settings=self._settings,
                 cluster_id=lambda: self.cluster_id,
                 leader_id=lambda: self._leader.node_id,
                 on_nodes_changed=self.on_voters,
@@ -328,6 +346,14 @@ class ClusterNode:
         """Return whether this node is the only controller and the only broker, which limits replication to 1."""
         return not self._peers and set(image.brokers) <= {self._membership.node_id}
 
+    def auto_creation_defaults(self) -> TopicDefaults:
+        """See `ControllerChannel`."""
+        return auto_creation_defaults(self._settings, self._controller_settings.values())
+
+    async def seed_defaults(self, publisher: MetadataPublisher) -> None:
+        """Store this broker's defaults in a new cluster. May raise `KafkaError`."""
+        await seed_min_isr(publisher, self)
+
     async def handle(self, request: Any) -> Any:
         """Send a request to the active controller, local or remote. See `ControllerRuntime.handle`.
 
@@ -343,6 +369,8 @@ class ClusterNode:
             voters = [voter.node_id for voter in known] or list(self._membership.voters)
             send = partial(self._link.request, request)
             return (await unless_majority_lost(send, self._membership.node_id, voters, self._peers))[0]
+        if isinstance(request, CreateTopicsRequest | CreateMirrorTopicsRequest):
+            request = with_defaults(request, creation_defaults(self._settings, self._controller_settings.values()))
         response, offset = await self._link.request(request)
         if offset >= 0:
             await self._relay.wait_published(offset)
@@ -372,6 +400,20 @@ class ClusterNode:
         addresses = list(dict.fromkeys(self._addresses().get(node_id, ())))
         return addresses[next(attempts) % len(addresses)] if addresses else None
 
+    def _learn_settings(self, controller_id: int, settings: ControllerSettings) -> None:
+        """Remember a controller's settings, and log those of this broker that it does not apply."""
+        if self._controller_settings.get(controller_id) == settings:
+            return
+        self._controller_settings[controller_id] = settings
+        if self._membership.is_broker:
+            for difference in overridden(self._settings, settings):
+                log.unlimited_warning(
+                    "configuration_overridden",
+                    **difference._asdict(),
+                    controller=controller_id,
+                    remedy="the active controller applies this setting: give all nodes the same value",
+                )
+
     def _learn_voters(self, voters: Sequence[Voter]) -> None:
         self._reported_voters = voters
         self.on_voters()
@@ -382,6 +424,7 @@ class ClusterNode:
         wanted = self._addresses().keys()
         for node_id in self._peers.keys() - wanted:
             del self._peers[node_id]
+            self._controller_settings.pop(node_id, None)
             self._peer_scopes.pop(node_id).cancel()
         for node_id in sorted(wanted - self._peers.keys()):
             self._peers[node_id] = Peer(
@@ -431,6 +474,8 @@ class ClusterNode:
             raise KafkaError(ErrorCode.INVALID_REQUEST, welcome.rejection)
         self._rejections.pop(voter, None)
         self._duplicate_until_s = math.inf
+        if welcome.settings is not None:
+            self._learn_settings(voter, welcome.settings)
         if self._runtime is None:
             self._leader.set(welcome.leader_id)
         else:

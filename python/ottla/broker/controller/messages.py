@@ -65,6 +65,8 @@ class Welcome(Struct, frozen=True, kw_only=True):
     may_pass: bool = False
     """Whether the rejection is temporary, so that a retry may succeed."""
     voters: tuple[Voter, ...] = ()
+    settings: dict[str, str] | None = None
+    """The controller's `controller_settings`. None if it rejects the node, or its release does not report them."""
 
 
 class MetadataRequest(Struct, frozen=True, kw_only=True):

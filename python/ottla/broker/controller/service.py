@@ -62,12 +62,19 @@ class ControllerService:
         *,
         node_id: int,
         broker_listener_name: str,
+        settings: dict[str, str],
         cluster_id: Callable[[], str | None],
         leader_id: Callable[[], int],
         on_nodes_changed: Callable[[], None],
         serve_admin: Callable[[Caller, RequestFrame], Awaitable[bytes]],
     ) -> None:
-        """Create the service. `broker_listener_name` is the name of the inter-broker listener."""
+        """Create the service.
+
+        Args:
+            broker_listener_name: The name of the inter-broker listener.
+            settings: See `Welcome`.
+        """
+        self._settings = settings
         self._broker_listener_name = broker_listener_name
         self._listeners = listeners
         self._runtime = runtime
@@ -199,6 +206,7 @@ class ControllerService:
             leader_id=self._leader_id(),
             rejection=rejection,
             may_pass=may_pass,
+            settings=self._settings if rejection is None else None,
             voters=self._runtime.quorum.voters(),
         )
 

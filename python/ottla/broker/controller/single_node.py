@@ -11,6 +11,7 @@ from typing import Any
 import trio
 
 from ottla.broker.config import BrokerConfig
+from ottla.broker.config.controller_settings import TopicDefaults
 from ottla.broker.controller.quorum import QuorumSettings
 from ottla.broker.controller.runtime import ControllerRuntime, MetadataFollower
 from ottla.broker.metadata.core.image import MetadataImage
@@ -58,6 +59,13 @@ class SingleNode:
 
     def is_alone(self, image: MetadataImage) -> bool:
         return True
+
+    def auto_creation_defaults(self) -> TopicDefaults:
+        """Leave the counts to the controller, which has the same settings."""
+        return TopicDefaults()
+
+    async def seed_defaults(self, publisher: MetadataFollower) -> None:
+        """Do nothing: the controller has created the cluster with this broker's settings."""
 
     async def catch_up(self) -> bool:
         """Return True: the publisher gets each record as it is committed."""

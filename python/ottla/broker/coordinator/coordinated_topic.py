@@ -29,6 +29,7 @@ from ottla.broker.threads import in_thread
 from ottla.errors import ErrorCode, KafkaError
 
 if TYPE_CHECKING:
+    from ottla.broker.config import BrokerConfig
     from ottla.broker.coordinator.core.shard import Batch
     from ottla.broker.coordinator.runtime import CoordinatorRuntime
     from ottla.broker.metadata.runtime import Published
@@ -38,6 +39,17 @@ log = EventLog("coordinated_topic")
 CREATE_TIMEOUT_MS: Final = 30_000
 METADATA_WAIT_S: Final = 2.0
 METADATA_POLL_S: Final = 0.01
+
+
+def internal_replication_factor(config: BrokerConfig, key: str, *, is_alone: bool) -> int:
+    """Return an internal topic's replication factor: the setting `key`, or 1 on a node that is the whole cluster."""
+    wanted = config.integer(key)
+    if not is_alone:
+        return wanted
+    if key in config.static and wanted > 1:
+        remedy = "this is the only broker: after adding more, run `ottla topics set-replicas`"
+        log.unlimited_warning("configuration_overridden", key=key, given=wanted, effective=1, remedy=remedy)
+    return 1
 
 
 class NativePartitionLog:

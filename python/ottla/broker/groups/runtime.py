@@ -21,7 +21,7 @@ from ottla.broker.config import BrokerConfig
 from ottla.broker.config.group import ASSIGN_ALL, GROUP_KEYS
 from ottla.broker.config.group_overrides import GROUP_RESOURCE, group_settings
 from ottla.broker.config.keys.modern_group import CONSUMER_ASSIGNORS
-from ottla.broker.coordinator.coordinated_topic import CoordinatedTopic
+from ottla.broker.coordinator.coordinated_topic import CoordinatedTopic, internal_replication_factor
 from ottla.broker.coordinator.core.shard import coordinator_error
 from ottla.broker.coordinator.runtime import CoordinatorRuntime
 from ottla.broker.groups.commit_grants import CommitGrants
@@ -257,10 +257,14 @@ class GroupCoordinator:
 
     async def ensure_topic(self) -> None:
         """Create `__consumer_offsets` unless it exists. On failure, raise `KafkaError` (COORDINATOR_NOT_AVAILABLE)."""
+        if self.topic.exists:
+            return
         config = self._config
         await self.topic.ensure(
             partitions=config.integer("offsets.topic.num.partitions"),
-            replication_factor=1 if self._is_alone() else config.integer("offsets.topic.replication.factor"),
+            replication_factor=internal_replication_factor(
+                config, "offsets.topic.replication.factor", is_alone=self._is_alone()
+            ),
             configs={
                 "cleanup.policy": "compact",
                 "compression.type": "producer",

@@ -124,11 +124,14 @@ class MetadataApi:
         includes the topic.
         """
         image = self.metadata.image
+        defaults = self.controller.auto_creation_defaults()
 
         def missing() -> tuple[CreatableTopic, ...]:
             # Authorize the client again: a topic that is missing now may have existed when the request was authorized.
             return tuple(
-                CreatableTopic(name=name, num_partitions=-1, replication_factor=-1)
+                CreatableTopic(
+                    name=name, num_partitions=defaults.partitions, replication_factor=defaults.replication_factor
+                )
                 for name in dict.fromkeys(wanted.name for wanted in requested if wanted.topic_id is None)
                 if name
                 and is_valid_name(name)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any, Protocol
 
+from ottla.broker.config.controller_settings import TopicDefaults
 from ottla.broker.metadata.core.image import MetadataImage
 
 
@@ -16,6 +17,9 @@ class ControllerChannel(Protocol):
 
     def is_alone(self, image: MetadataImage) -> bool:
         """Return whether this node is the whole cluster, so that a partition can have only one replica."""
+
+    def auto_creation_defaults(self) -> TopicDefaults:
+        """Return the counts to request for a topic that a Metadata request creates."""
 
     async def catch_up(self) -> bool:
         """Wait for all metadata that was committed before this call. Return False if no controller is active."""

@@ -110,6 +110,11 @@ class MetadataPublisher:
         return bool(self._delta.brokers)
 
     @property
+    def has_topics(self) -> bool:
+        """Whether the latest committed metadata has a topic."""
+        return bool(self._delta.topics)
+
+    @property
     def registration(self) -> BrokerRegistration | None:
         """This broker's latest committed registration, published or not. It may belong to an earlier run."""
         return self._delta.brokers.get(self.node_id)

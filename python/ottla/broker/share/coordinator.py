@@ -46,7 +46,7 @@ from ottla._protocol.messages.write_share_group_state import (
     WriteStateResult,
 )
 from ottla.broker.config import BrokerConfig
-from ottla.broker.coordinator.coordinated_topic import CoordinatedTopic
+from ottla.broker.coordinator.coordinated_topic import CoordinatedTopic, internal_replication_factor
 from ottla.broker.coordinator.core.shard import Instant, Outcome
 from ottla.broker.coordinator.runtime import CoordinatorRuntime
 from ottla.broker.metadata.core.image import MetadataImage
@@ -159,8 +159,12 @@ class ShareCoordinator:
 
     async def ensure_topic(self) -> None:
         """Create `__share_group_state` unless it exists. On failure, raise `KafkaError` (COORDINATOR_NOT_AVAILABLE)."""
+        if self.topic.exists:
+            return
         config = self._config
-        replicas = 1 if self._is_alone() else config.integer("share.coordinator.state.topic.replication.factor")
+        replicas = internal_replication_factor(
+            config, "share.coordinator.state.topic.replication.factor", is_alone=self._is_alone()
+        )
         await self.topic.ensure(
             partitions=config.integer("share.coordinator.state.topic.num.partitions"),
             replication_factor=replicas,

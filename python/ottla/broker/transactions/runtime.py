@@ -18,7 +18,7 @@ from ottla._native import DataPlane
 from ottla._protocol.messages.create_topics import CreateTopicsRequest, CreateTopicsResponse
 from ottla.broker.batching import RequestBatch
 from ottla.broker.config import BrokerConfig
-from ottla.broker.coordinator.coordinated_topic import CoordinatedTopic
+from ottla.broker.coordinator.coordinated_topic import CoordinatedTopic, internal_replication_factor
 from ottla.broker.coordinator.core.shard import TransactionEnd
 from ottla.broker.coordinator.runtime import CoordinatorRuntime
 from ottla.broker.metadata.core.features import TRANSACTION_VERSION_FEATURE
@@ -133,8 +133,12 @@ class TransactionCoordinator:
 
     async def ensure_topic(self) -> None:
         """Create `__transaction_state` unless it exists. On failure, raise `KafkaError` (COORDINATOR_NOT_AVAILABLE)."""
+        if self.topic.exists:
+            return
         config = self._config
-        replicas = 1 if self._is_alone() else config.integer("transaction.state.log.replication.factor")
+        replicas = internal_replication_factor(
+            config, "transaction.state.log.replication.factor", is_alone=self._is_alone()
+        )
         await self.topic.ensure(
             partitions=config.integer("transaction.state.log.num.partitions"),
             replication_factor=replicas,

@@ -236,14 +236,9 @@ class ReplicationControl:
         )
 
     def delete_topics(self, request: DeleteTopicsRequest) -> ControllerResult[DeleteTopicsResponse]:
-        wanted = [
-            *request.topics,
-            *(DeleteTopicState(name=name) for name in request.topic_names),
-        ]
         if not self._config.boolean("delete.topic.enable"):
-            disabled = ErrorCode.TOPIC_DELETION_DISABLED
-            results = [_deletion_failed(state, disabled, "delete.topic.enable is false.") for state in wanted]
-            return ControllerResult(response=DeleteTopicsResponse(responses=tuple(results)))
+            return ControllerResult(response=deletion_disabled(request))
+        wanted = _topics_to_delete(request)
         names = Counter(state.name for state in wanted if state.name is not None)
         ids = Counter(state.topic_id for state in wanted if state.name is None)
         by_name_too = {topic.topic_id for name in names if (topic := self._metadata.topic(name)) is not None}
@@ -369,6 +364,18 @@ class ReplicationControl:
 
 def _topic_failed(name: str, code: ErrorCode, text: str | None) -> CreatableTopicResult:
     return CreatableTopicResult(name=name, error_code=code, error_message=text, configs=())
+
+
+def _topics_to_delete(request: DeleteTopicsRequest) -> list[DeleteTopicState]:
+    return [*request.topics, *(DeleteTopicState(name=name) for name in request.topic_names)]
+
+
+def deletion_disabled(request: DeleteTopicsRequest) -> DeleteTopicsResponse:
+    """Return the response of a node whose delete.topic.enable is false."""
+    code, text = ErrorCode.TOPIC_DELETION_DISABLED, "delete.topic.enable is false."
+    return DeleteTopicsResponse(
+        responses=tuple(_deletion_failed(state, code, text) for state in _topics_to_delete(request))
+    )
 
 
 def _deletion_failed(state: DeleteTopicState, code: ErrorCode, text: str | None) -> DeletableTopicResult:
