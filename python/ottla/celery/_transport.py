@@ -10,11 +10,11 @@ import time
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager, suppress
 from importlib.metadata import version
-from typing import Any, Final, TypeVar
+from typing import Any, Final, NamedTuple, TypeVar
 
 from kombu.exceptions import ConnectionError as BrokerConnectionError
 from kombu.transport import base
-from kombu.utils.url import url_to_parts
+from kombu.utils.url import as_url, url_to_parts
 
 from ottla._adapters import SECURITY_OPTIONS, SEND_OPTIONS, default_servers, is_outage, prefix_of, wait
 from ottla.celery import _cluster, _workers
@@ -25,6 +25,7 @@ from ottla.errors import KafkaError
 
 T = TypeVar("T")
 
+HOST: Final = "localhost"
 PORT: Final = 9092
 DELIVERY_SLICE_S: Final = 0.005
 """How long messages are delivered before Celery's event loop handles acknowledgements and signals."""
@@ -40,6 +41,17 @@ ADVICE: Final = {
     "queue_name_prefix": "the path of the URL is the prefix",
     "visibility_timeout": "remove it, because a worker renews the locks of its tasks",
 }
+
+
+class Address(NamedTuple):
+    """The host and the port, as far as a URL names them."""
+
+    host: str | None
+    port: int | None
+
+
+NO_ADDRESS: Final = Address(None, None)
+"""That of `ottla://`, which stands for the brokers of the environment or the connection file."""
 
 
 class Unavailable(BrokerConnectionError):  # type: ignore[misc]
@@ -68,6 +80,8 @@ class Transport(base.Transport):  # type: ignore[misc]
         self._sockets: tuple[socket.socket, socket.socket] | None = None
         """The first becomes readable for the event loop when a message arrives."""
         self._is_readable = False
+        # kombu reads this from the class to decide who parses the URL, and from the instance to decide who formats it.
+        self.can_parse_url = self._address() == NO_ADDRESS
         _workers.prepare(self.driver_type)
 
     def is_running_worker(self) -> bool:
@@ -79,19 +93,46 @@ class Transport(base.Transport):  # type: ignore[misc]
 
     @property
     def default_connection_params(self) -> dict[str, object]:
-        return {"hostname": "localhost", "port": PORT}
+        """What kombu fills in when it clones a connection, as its pools do. A URL without an address must stay so."""
+        if self._address() == NO_ADDRESS:
+            return {}
+        return {"hostname": HOST, "port": PORT}
+
+    def as_uri(self, uri: object, include_password: bool = False, mask: str = "**") -> str:
+        """Return a URL without an address, for Celery's logs. kombu would write `localhost` into it."""
+        client = self.client
+        password = self._password() if include_password else client.password
+        login = {"user": client.userid, "password": password, "sanitize": not include_password, "mask": mask}
+        return str(as_url(self.driver_type, path=self._path(), **login))
+
+    def _password(self) -> str | None:
+        password: str | None = self.client.password() if callable(self.client.password) else self.client.password
+        return password
+
+    def _path(self) -> str:
+        return str(self.client.virtual_host or "").strip("/")
+
+    def _address(self) -> Address:
+        """Return the address of the URL that kombu has chosen."""
+        if not self.client.hostname and NO_ADDRESS in self._alternates():
+            return NO_ADDRESS  # after a failover, kombu keeps the port of the previous URL
+        return Address(self.client.hostname or None, self.client.port)
+
+    def _alternates(self) -> list[Address]:
+        """Return the address of each URL, if there is a list of them."""
+        urls = [url_to_parts(url if "://" in url else f"ottla://{url}") for url in self.client.alt]
+        return [Address(url.hostname, url.port) for url in urls]
+
+    def _servers_of(self, address: Address) -> list[str]:
+        if address == NO_ADDRESS:
+            return default_servers(self.client.transport_options)
+        host, port = address.host or HOST, address.port or PORT
+        return [f"[{host}]:{port}" if ":" in host else f"{host}:{port}"]
 
     def _servers(self) -> list[str]:
-        """Return the addresses of the URL and of its alternates. The one that kombu has chosen is first.
-
-        `ottla://` without an address stands for the brokers of the connection file.
-        """
-        if not (self.client.hostname or self.client.port or self.client.alt):
-            return default_servers(self.client.transport_options)
-        found = [(self.client.hostname, self.client.port)]
-        found += [url_to_parts(url if "://" in url else f"ottla://{url}")[1:3] for url in self.client.alt]
-        hosts = [(host or "localhost", port or PORT) for host, port in found]
-        return list(dict.fromkeys(f"[{host}]:{port}" if ":" in host else f"{host}:{port}" for host, port in hosts))
+        """Return the brokers of the URL and of its alternates. Those of the URL that kombu has chosen are first."""
+        addresses = self._address(), *self._alternates()
+        return list(dict.fromkeys(server for address in addresses for server in self._servers_of(address)))
 
     def _options(self) -> dict[str, Any]:
         """Return the keywords for the clients. Raises `ValueError` for an option that they do not have."""
@@ -110,8 +151,7 @@ class Transport(base.Transport):  # type: ignore[misc]
         if not client.userid and client.login_method:
             raise unsupported("login_method without a user", "use the option sasl_mechanism")
         if client.userid:
-            password = client.password() if callable(client.password) else client.password
-            login = {"sasl_username": client.userid, "sasl_password": password}
+            login = {"sasl_username": client.userid, "sasl_password": self._password()}
             mechanism = client.login_method or "SCRAM-SHA-512"
             options = {"security_protocol": "SASL_SSL", "sasl_mechanism": mechanism, **login, **options}
         return {"client_id": "ottla-celery", **({"security_protocol": "SSL"} if client.ssl else {}), **options}
@@ -120,7 +160,7 @@ class Transport(base.Transport):  # type: ignore[misc]
     def cluster(self) -> _cluster.Cluster:
         """The clients. A connection that was inherited through a fork gets the child's."""
         if self._cluster is None or self._cluster.pid != os.getpid():
-            prefix = prefix_of((self.client.virtual_host or "").strip("/"))
+            prefix = prefix_of(self._path())
             self._cluster = _cluster.acquire(self, self._servers(), prefix, self._options())
         return self._cluster
 
@@ -144,7 +184,7 @@ class Transport(base.Transport):  # type: ignore[misc]
         cluster, timeout_s = self.cluster, self.client.connect_timeout
         try:
             is_first = len(cluster.users) == 1  # kombu itself tries the alternates of a URL, one at a time
-            servers = self._servers()[:1] if self.client.alt else self._servers()
+            servers = self._servers_of(self._address())
             self.wait(cluster.probe, ",".join(servers) if is_first else None, timeout_s)
         except BaseException:
             self.close_connection(self)

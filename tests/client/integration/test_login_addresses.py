@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import base64
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from importlib import import_module
@@ -15,6 +16,7 @@ import kombu
 import pytest
 import trio
 import typer
+from kombu.exceptions import OperationalError
 
 import ottla as package
 from ottla._auth.jaas import PLAIN_MODULE
@@ -131,11 +133,42 @@ def test_streams_needs_no_servers(recorded: Cluster, tmp_path: Path) -> None:
         wait_until(lambda: seen)
 
 
-def test_celery_needs_no_address(cluster: Cluster) -> None:
+def use_kombu_pool(url: str | list[str], **options: object) -> None:
+    """Connect as Celery does: a pool holds clones of the application's connection."""
     import_module("ottla.celery")
-    with kombu.Connection("ottla://", connect_timeout=60) as connection:
-        connection.connect()
+    pool = kombu.Connection(url, connect_timeout=60, transport_options=options).Pool(1)
+    try:
+        with pool.acquire() as connection:
+            connection.connect()
+    finally:
+        pool.force_close_all()
+
+
+@pytest.mark.parametrize(
+    "url",
+    ["ottla://", "ottla:///shop", ["ottla://"], "ottla://127.0.0.1:1;ottla://"],
+    ids=["plain", "prefix", "list", "failover"],
+)
+def test_celery_needs_no_address(cluster: Cluster, url: str | list[str]) -> None:
+    use_kombu_pool(url)
     assert PASSWORD in cluster.own.take()
+
+
+def test_celery_reads_the_file_of_its_option(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("OTTLA_CLIENT_CONFIG", "/no/such/file")
+    use_kombu_pool("ottla://", client_config=str(cluster.file))
+    assert PASSWORD in cluster.own.take()
+
+
+@pytest.mark.parametrize("url", ["ottla://OTHER", "ottla://"], ids=["url", "variable"])
+def test_celery_logs_in_at_no_other_broker(cluster: Cluster, monkeypatch: pytest.MonkeyPatch, url: str) -> None:
+    monkeypatch.setenv("OTTLA_BOOTSTRAP_SERVER", cluster.other.address if url == "ottla://" else cluster.own.address)
+    with suppress(KafkaError, OperationalError):
+        use_kombu_pool(url.replace("OTHER", cluster.other.address), delivery_timeout_ms=1_000)
+    received = cluster.other.take()
+    assert received
+    assert PASSWORD not in received
+    assert not cluster.own.take()
 
 
 @pytest.mark.parametrize(

@@ -5,8 +5,8 @@ from __future__ import annotations
 import random
 import signal
 import time
-from collections.abc import Iterator
-from contextlib import suppress
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
@@ -14,6 +14,7 @@ import pytest
 from opentelemetry.instrumentation.celery import CeleryInstrumentor
 
 import ottla
+from ottla._config.client_file import password_login, write_client_config
 from ottla.client import Acl, AclOperation, AclPattern, AclResource, NewTopic, ResourceType
 from ottla.client.sync import Admin
 from ottla.errors import AuthorizationError
@@ -67,6 +68,55 @@ def test_a_task_and_its_retry_continue_the_trace(
             instrumentor.uninstrument()
     shop.wait_for(f"0:{request}", f"1:{request}")
     assert [carried(record.headers) for record in broker.records("celery")] == [request] * 2
+
+
+@pytest.mark.slow
+def test_a_url_without_an_address_uses_the_connection_file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Each part of Celery connects by itself: beat, the worker, its child, the pools, events and `rpc://`."""
+    authority, (port,) = Authority(tmp_path), free_ports(1)
+    settings = {
+        "listeners": f"PLAINTEXT://127.0.0.1:0,SASL_SSL://127.0.0.1:{port}",
+        "sasl.enabled.mechanisms": "SCRAM-SHA-512",
+        **authority.node_settings(),
+    }
+    properties = {
+        "bootstrap.servers": f"127.0.0.1:{port}",
+        "security.protocol": "SASL_SSL",
+        "ssl.truststore.location": str(authority.trust_store),
+        **password_login("ann", "secret", "SCRAM-SHA-512"),
+    }
+    write_client_config(file := tmp_path / "client.properties", properties)
+    config = {
+        "result_backend": "rpc://",
+        "beat_schedule": {"tick": {"task": "note", "args": ["scheduled"], "schedule": 1}},
+        "beat_schedule_filename": str(tmp_path / "schedule"),
+    }
+    with ottla.embedded(settings=settings) as broker, Shop(tmp_path, "ottla://", **config) as shop:
+        broker.admin.access.set_password("ann", "secret")
+        monkeypatch.setenv("OTTLA_CLIENT_CONFIG", str(file))
+        result = shop.app.send_task("forward", ["forwarded"])
+        shop.start("-c", "1", "--beat", "--task-events")
+        with events_of(shop) as wait_for_event:
+            wait_for_event("task-succeeded")
+        wait_until(result.successful, shop.logs)
+        shop.wait_for("forwarded", "scheduled")
+        assert consumed(shop) == {"celery"}
+        assert "localhost" not in shop.logs()
+
+
+@contextmanager
+def events_of(shop: Shop) -> Iterator[Callable[[str], None]]:
+    """Receive events during the block. Yields a function that waits for one of a type."""
+    events: list[str] = []
+    with shop.app.connection() as connection:
+        receiver = shop.app.events.Receiver(connection, {"*": lambda event: events.append(event["type"])})
+        with receiver.consumer_context(wakeup=False) as (reading, *_):
+
+            def wait_for(kind: str) -> None:
+                while kind not in events:
+                    reading.drain_events(timeout=30)
+
+            yield wait_for
 
 
 @pytest.mark.slow
@@ -166,14 +216,10 @@ def test_a_task_that_kills_its_process_becomes_a_dead_letter(shop: Shop, admin: 
 
 def use_remote_control(shop: Shop) -> None:
     """Check events, replies, a revocation that outlives its worker, and `celery purge`."""
-    events: list[str] = []
     first = shop.start("-P", "threads", "-E")
-    with shop.app.connection() as connection:
-        receiver = shop.app.events.Receiver(connection, {"*": lambda event: events.append(event["type"])})
-        with receiver.consumer_context(wakeup=False) as (reading, *_):
-            shop.app.send_task("note", ["seen"])
-            while "task-succeeded" not in events:
-                reading.drain_events(timeout=30)
+    with events_of(shop) as wait_for_event:
+        shop.app.send_task("note", ["seen"])
+        wait_for_event("task-succeeded")
     revoked = shop.app.send_task("note", ["revoked"], countdown=12).id
     assert shop.app.control.revoke(revoked, reply=True, limit=1, timeout=30)
     shop.start("-P", "threads", mingle=True)

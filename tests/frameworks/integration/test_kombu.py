@@ -55,6 +55,28 @@ def test_celery_knows_the_scheme_without_an_import() -> None:
     assert subprocess.check_output([sys.executable, "-c", code], text=True) == "ottla\n"
 
 
+@pytest.mark.parametrize(
+    ("url", "servers"),
+    [
+        pytest.param("ottla://", ["a:1", "b:2"], id="no-address"),
+        pytest.param("ottla://ann:secret@/shop", ["a:1", "b:2"], id="login-and-prefix"),
+        pytest.param("ottla://localhost:9092", ["localhost:9092"], id="the-default-address"),
+        pytest.param("ottla://localhost", ["localhost:9092"], id="localhost"),
+        pytest.param("ottla://:9093", ["localhost:9093"], id="only-a-port"),
+        pytest.param("ottla://other", ["other:9092"], id="only-a-host"),
+    ],
+)
+def test_copies_of_a_connection_keep_its_brokers(monkeypatch: pytest.MonkeyPatch, url: str, servers: list[str]) -> None:
+    monkeypatch.setenv("OTTLA_BOOTSTRAP_SERVER", "a:1,b:2")
+    original = Connection(url)
+    assert original.clone().transport._servers() == servers
+    assert Connection(original.as_uri(include_password=True)).transport._servers() == servers
+
+
+def test_a_url_without_an_address_is_shown_without_a_host_or_its_password() -> None:
+    assert Connection("ottla://ann:secret@/shop").as_uri() == "ottla://ann:**@/shop"
+
+
 def test_closing_hands_back_tasks_without_spending_attempts(broker: EmbeddedBroker, admin: Admin) -> None:
     admin.queues.create("restarts", max_attempts=2)
     url, queue = f"ottla://{broker.bootstrap_servers}", Queue("restarts")
