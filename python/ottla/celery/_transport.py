@@ -144,7 +144,7 @@ class Transport(base.Transport):  # type: ignore[misc]
             raise unsupported(f"the option {name!r}", ADVICE.get(name, others))
         if len({url_to_parts(url)[3:6] for url in client.alt if "://" in url}) > 1:
             raise unsupported("URLs that differ in their user, password or path", "they must be those of one cluster")
-        if client.credential_provider is not None:
+        if getattr(client, "credential_provider", None) is not None:  # older versions of kombu lack it
             raise unsupported("credential_provider", "use the client's TLS and SASL settings")
         if not client.userid and client.password:
             raise unsupported("a password without a user", "write ottla://USER:PASSWORD@host:port")

@@ -228,7 +228,12 @@ def test_an_unsupported_option_is_named(connection: Connection, queue: Queue, op
     [
         ("ottla://{0}", {"transport_options": {"visibility_timeout": 1}}, "'visibility_timeout': remove it"),
         ("ottla://{0}", {"login_method": "GSSAPI"}, "login_method"),
-        ("ottla://{0}", {"credential_provider": "vault.Provider"}, "credential_provider"),
+        pytest.param(
+            "ottla://{0}",
+            {"credential_provider": "vault.Provider"},
+            "credential_provider",
+            marks=pytest.mark.skipif(not hasattr(Connection(), "credential_provider"), reason="this kombu ignores it"),
+        ),
         ("ottla://:secret@{0}", {}, "a password without a user"),
         ("ottla://{0};ottla://{0}/shop", {}, "URLs that differ"),  # the prefix would change in a failover
     ],
