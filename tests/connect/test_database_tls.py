@@ -1,12 +1,19 @@
 """A database connector applies a TLS setting or rejects it. Ignoring one would send the password in clear."""
 
+import ssl
+from pathlib import Path
+
 import pytest
+import redis
+import trustme
 
 from ottla.connect import plugins
+from ottla.connect.connectors.redis import RedisConfig, _connect
 from ottla.connect.connectors.sql_sink.config import UpsertConfig
 from ottla.connect.connectors.sql_sink.target import _settings
 from ottla.connect.settings import InvalidConfig, read_config, rejections
 from tests.kit.packages import import_where_declared
+from tests.kit.recorders import recording_http
 
 
 def rejected(connector: str, name: str, text: str) -> list[str]:
@@ -80,3 +87,17 @@ def test_the_sql_sink_applies_the_options_that_it_accepts() -> None:
     for use_ssl in (True, False):
         url = f"jdbc:mysql://h/d?useSSL={str(use_ssl).lower()}&allowPublicKeyRetrieval=true&serverTimezone=UTC"
         assert ("ssl" in _settings(read_config(UpsertConfig, {"connection.url": url}), is_mysql=True)) is use_ssl
+
+
+@pytest.mark.parametrize(("name", "is_accepted"), [("127.0.0.1", True), ("other.example", False)], ids=["own", "other"])
+def test_the_redis_source_checks_the_name_in_a_certificate(tmp_path: Path, name: str, is_accepted: bool) -> None:
+    """The server responds in HTTP, so a command fails in either case."""
+    authority, context = trustme.CA(), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    authority.issue_cert(name).configure_cert(context)
+    authority.cert_pem.write_to_path(trusted := tmp_path / "ca.pem")
+    with recording_http(context=context) as server:
+        uri = f"{server.address.replace('https', 'rediss')}?ssl_ca_certs={trusted}"
+        config = read_config(RedisConfig, {"redis.uri": uri, "redis.stream.name": "s"})
+        with _connect(config) as client, pytest.raises(redis.RedisError) as raised:
+            client.ping()
+    assert ("certificate verify failed" not in str(raised.value)) is is_accepted

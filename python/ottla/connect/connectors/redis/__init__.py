@@ -7,6 +7,7 @@ import re
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
+from inspect import signature
 from typing import Annotated, Any, ClassVar, Final
 
 import redis
@@ -82,12 +83,21 @@ def _explained() -> Iterator[None]:
         raise kind(f"The Redis at redis.uri cannot be read: {error}") from error
 
 
+def _tls_options() -> dict[str, Any]:
+    """Return the driver's keywords for TLS. The options of the URI take precedence."""
+    options: dict[str, Any] = {"ssl_check_hostname": True}  # before redis-py 6, this is not the default
+    # Before redis-py 7, Python's checks cannot be relaxed. kombu and Superset require such a version.
+    if "ssl_exclude_verify_flags" in signature(redis.SSLConnection).parameters:
+        options["ssl_exclude_verify_flags"] = [UNWANTED_CHECKS]
+    return options
+
+
 def _connect(config: RedisConfig) -> Any:
     password = config.redis_password and config.redis_password.reveal()
     uri = config.redis_uri.reveal()
     if config.redis_tls:
         uri = re.sub(r"^redis://", "rediss://", uri)
-    tls = {"ssl_exclude_verify_flags": [UNWANTED_CHECKS]} if uri.startswith("rediss://") else {}
+    tls = _tls_options() if uri.startswith("rediss://") else {}
     try:
         return redis.Redis.from_url(
             uri, username=config.redis_username, password=password, socket_timeout=30, protocol=2, **tls
