@@ -10,6 +10,7 @@
 #   make coverage     line and branch coverage of the Python package; `make hooks` installs the pre-commit hooks
 #   make check-wheel  the installed wheel, on each of PYTHONS
 #   make test-wheel   the CLI, client, framework and Streams tests against that wheel on the newest Python, and tables on the oldest
+#   make test-frameworks  the Celery and Django tests against that wheel, on the older versions that applications pin
 #   make release-wheels  the manylinux wheels for ARCHITECTURES and the source distribution, checked, in dist/
 #   make test-arm     the aarch64 wheel under QEMU; `make compile-macos` compiles and links for Apple Silicon
 #   make compat       other projects' clients; `make connect` real databases and other servers
@@ -62,7 +63,7 @@ FIRST_SEED := $(or $(SOAK_SEED),0)
 SOAK_PARTS := soak-rust soak-simulation soak-broker soak-python soak-compat soak-systems soak-shop soak-wheel soak-platforms
 
 .PHONY: run quick test announce-test test-rust test-simulation simulation test-python test-slow test-rust-slow \
-  test-python-slow check wheel check-wheel test-wheel compat compat-tools \
+  test-python-slow check wheel check-wheel test-wheel test-frameworks compat compat-tools \
   connect connect-light connect-tools connect-demo object-storage-demo bench bench-tools profile soak test-portable test-upgrade test-deploy fuzz docs test-site \
   release-wheels release-sdist test-arm test-arm-rust test-arm-wheel compile-macos coverage hooks fmt clean clean-installed $(SOAK_PARTS)
 
@@ -162,6 +163,16 @@ WHEEL_TESTS ?= tests/cli tests/client tests/frameworks tests/streams
 TABLE_TESTS := tests/client/integration/test_arrow.py tests/schemas/integration/test_tables.py tests/connect/test_iceberg.py
 test-wheel: test-wheel-$(lastword $(PYTHONS))
 	@$(MAKE) --no-print-directory test-wheel-$(firstword $(PYTHONS)) WHEEL_TESTS="$(TABLE_TESTS)" TEST_WORKERS=2
+	@$(MAKE) --no-print-directory test-frameworks
+
+# Applications pin older versions than those of constraints.txt.
+FRAMEWORKS ?= celery==5.6.3 kombu==5.6.2 'django>=6.0,<6.1'
+test-frameworks: wheel .tools/python-$(lastword $(PYTHONS))/bin/python
+	@$(BIN)/uv venv --quiet --clear --python .tools/python-$(lastword $(PYTHONS))/bin/python .tools/frameworks
+	$(STEP) "Installing the wheel" $(INSTALL) .tools/frameworks --group test $(WHEEL)
+	$(STEP) "Installing the pinned frameworks" $(BIN)/uv pip install --python .tools/frameworks $(FRAMEWORKS)
+	.tools/frameworks/bin/python -m pytest -m "$(ORDINARY) and not alone" --numprocesses $(TEST_WORKERS) \
+	  $(HANGS) $(PYTEST_ARGS) tests/frameworks $(MAY_BE_NONE)
 
 test-wheel-%: wheel .tools/python-%/bin/python
 	@$(BIN)/uv venv --quiet --clear --python .tools/python-$*/bin/python .tools/test-$*

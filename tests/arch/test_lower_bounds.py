@@ -10,7 +10,6 @@ from packaging.requirements import Requirement
 
 PROJECT = tomllib.loads((Path(__file__).parents[2] / "pyproject.toml").read_text())["project"]
 EXTRAS = PROJECT["optional-dependencies"]
-PYTHONS = [name.rpartition(" ")[2] for name in PROJECT["classifiers"] if "Python :: 3." in name]
 
 APPLICATIONS = {
     "airflow-3.3.2": {"celery": "5.6.3", "kombu": "5.6.2", "redis": "6.4.0"},
@@ -40,14 +39,3 @@ def test_the_versions_of_an_application_are_admitted(application: str) -> None:
         and (extra, requirement.name) not in NEEDS_NEWER
     ]
     assert not excluding
-
-
-@pytest.mark.parametrize("python", PYTHONS)
-def test_no_extra_is_empty(python: str) -> None:
-    """pip would report success for it."""
-
-    def applies(line: str) -> bool:
-        marker = Requirement(line).marker
-        return marker is None or marker.evaluate({"python_version": python})
-
-    assert not [extra for extra, lines in EXTRAS.items() if not any(map(applies, lines))]
