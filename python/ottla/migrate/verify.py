@@ -11,7 +11,6 @@ from collections.abc import Callable, Sequence
 from contextlib import closing
 from itertools import takewhile
 from operator import attrgetter
-from os.path import commonprefix
 from typing import Any, Final, NamedTuple
 
 import anyio
@@ -40,9 +39,18 @@ class _OldRecord(NamedTuple):
 def _short(value: object, other: object = None) -> str:
     """Abbreviate a value, keeping the place where it begins to differ from `other`."""
     text = repr(value)
-    if len(text) > 60 and (shared := len(commonprefix([text, repr(other)]))) > 40:  # noqa: RUF071
+    shared = _common_length(text, repr(other))
+    if len(text) > 60 and shared > 40:
         text = f"...{text[shared - 20 :]}"
     return text if len(text) <= 60 else f"{text[:57]}..."
+
+
+def _common_length(one: str, other: str) -> int:
+    """Return the length of the prefix that two texts share."""
+    for position, (left, right) in enumerate(zip(one, other, strict=False)):
+        if left != right:
+            return position
+    return min(len(one), len(other))
 
 
 def _old_records(at: TopicPartition, position: int, data: bytes) -> tuple[list[Any], int]:
