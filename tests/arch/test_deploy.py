@@ -49,7 +49,7 @@ def test_health_checks_with_kafkas_tools_are_translated(call: str, command: str)
     assert translate(tool, [*words, "--bootstrap-server=PLAINTEXT://h:1"]) == (command.split(), variables)
 
 
-@pytest.mark.skipif(not hasattr(os, "memfd_create"), reason="the image runs on Linux")
+@pytest.mark.skipif(not hasattr(os, "memfd_create"), reason="this Python lacks os.memfd_create, which the image's has")
 def test_the_login_of_command_config_is_for_the_tools_servers(tmp_path: Path) -> None:
     (file := tmp_path / "client").write_text("security.protocol=SASL_SSL\nsasl.username=ann")
     _, variables = translate("kafka-topics", ["--list", "--bootstrap-server", "h:1", "--command-config", str(file)])

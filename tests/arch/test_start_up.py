@@ -46,10 +46,10 @@ def test_a_simple_command_imports_only_what_it_needs(monkeypatch: pytest.MonkeyP
     assert ran.returncode == 1
     modules = set(ran.stdout.split())
     packages = {name.split(".")[0] for name in modules} - set(sys.stdlib_module_names)
-    # Every interpreter in a development environment imports the last four of these modules.
+    # The last line has the modules that an interpreter or its environment may import by itself.
     assert packages <= {"anyio", "msgspec", "ottla", "typer"} | {
         *("annotated_doc", "shellingham", "sniffio", "typing_extensions"),
-        *("_distutils_hack", "sitecustomize", "usercustomize", "__main__"),
+        *("_distutils_hack", "sitecustomize", "usercustomize", "_missing_stdlib_info", "__main__"),
     }
     parts = {name.split(".")[1] for name in modules if name.startswith("ottla.")}
     assert parts == {"_common", "_config", "_native", "_protocol", "cli", "client", "errors"}

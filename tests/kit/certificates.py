@@ -101,6 +101,7 @@ class Authority:
     def context(self, key_store: str | None = None) -> ssl.SSLContext:
         """Return a TLS context for a raw client that trusts this authority."""
         context = ssl.create_default_context(cafile=self.trust_store)
+        context.verify_flags &= ~ssl.VERIFY_X509_STRICT  # the default since Python 3.13, which rejects version 1
         if key_store is not None:
             context.load_cert_chain(key_store)
         return context

@@ -18,6 +18,7 @@ from ottla.client.sync import Producer
 from ottla.connect.plugins import find, plugins
 from ottla.testing.broker import EmbeddedBroker
 from tests.kit.connect_worker import ConnectWorker, running
+from tests.kit.packages import import_where_declared
 from tests.kit.waiting import wait_until
 
 MARK = "tweety"
@@ -84,6 +85,7 @@ class Target(socketserver.ThreadingTCPServer):
 
 
 def test_every_connector_has_a_case() -> None:
+    import_where_declared("cassandra")
     covered = {find(case.split()[0]).load().task_type for case in (*CASES, *WITHOUT_TARGET)}
     built_in = [plugin for plugin in plugins() if plugin.kind in ("source", "sink")]
     assert [plugin.name for plugin in built_in if plugin.load().task_type not in covered] == []

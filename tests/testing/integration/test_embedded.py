@@ -99,6 +99,7 @@ def in_child(broker: EmbeddedBroker, topic: str, results: multiprocessing.Simple
     results.put(broker.data_dir.exists())
 
 
+@pytest.mark.filterwarnings("ignore:This process .* is multi-threaded:DeprecationWarning")
 def test_a_forked_child_may_connect_but_not_control_the_broker() -> None:
     fork = multiprocessing.get_context("fork")
     results = fork.SimpleQueue()
@@ -112,6 +113,7 @@ def test_a_forked_child_may_connect_but_not_control_the_broker() -> None:
         broker.assert_records("letters", ["from the child"])
 
 
+@pytest.mark.filterwarnings("ignore:This process .* is multi-threaded:DeprecationWarning")
 def test_a_forked_child_keeps_neither_port_nor_directory(tmp_path: Path) -> None:
     with ottla.embedded(tmp_path / "data") as broker:
         with socket.create_connection(("127.0.0.1", broker.port)) as client:
