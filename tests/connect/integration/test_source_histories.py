@@ -196,3 +196,13 @@ def test_a_reset_leaves_the_offsets_of_another_cluster(folder: Folder) -> None:
             reset_offsets(worker)
             assert worker.rest.request("GET", OFFSETS)[2] == {"offsets": []}
         assert folder.copy("b", first) == ["a", "b"]
+
+
+def test_a_link_in_place_of_the_temporary_offsets_file_is_not_followed(folder: Folder) -> None:
+    other = folder.path / "other"
+    other.write_text("kept")
+    (folder.path / "connect.offsets.new").symlink_to(other)
+    with embedded() as broker:
+        folder.copy("a", broker)
+    assert (folder.path / "connect.offsets").stat().st_size > 0
+    assert other.read_text() == "kept"

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import logging
-import os
 from collections.abc import Callable, Sequence
 from contextlib import AsyncExitStack
 from dataclasses import dataclass, field
@@ -12,6 +11,7 @@ from typing import Final
 
 import anyio
 
+from ottla._common.private_files import write_private
 from ottla.connect.api import ConnectError, RetriableError
 from ottla.connect.runtime.destination import Destination, open_destination
 from ottla.connect.runtime.storage import ConnectorTopic, Source, Storage
@@ -204,7 +204,7 @@ class StandaloneStorage(Storage):
             self._histories.put(connector, latest)
         if self._file is not None:
             async with self._saving:
-                await anyio.to_thread.run_sync(_replace_file, self._file, self._histories.records())
+                await anyio.to_thread.run_sync(write_private, self._file, write_offsets(self._histories.records()))
 
 
 def _incomplete(name: str, reason: str) -> ConnectError:
@@ -213,13 +213,3 @@ def _incomplete(name: str, reason: str) -> ConnectError:
         f"{reason}. Stop the connector, and then either read its source again with DELETE /connectors/{name}/offsets, "
         "or set the offsets at which it continues with PATCH"
     )
-
-
-def _replace_file(file: Path, records: Sequence[StorageRecord]) -> None:
-    """Replace the file atomically, so that a full disk loses no offsets."""
-    temporary = file.with_name(file.name + ".new")
-    with temporary.open("wb") as out:
-        out.write(write_offsets(records))
-        out.flush()
-        os.fsync(out.fileno())
-    temporary.replace(file)
