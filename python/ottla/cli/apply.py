@@ -83,7 +83,7 @@ def apply(
         for change in changes if dry_run else ():
             _print_change(change)
         for note in plan.notes:
-            print_notice(f"note: {note}")
+            print_notice(f"note: {printable(note)}")  # it may quote the name in someone else's ACL
     if plan.problems:
         print_notice(f"{path} cannot be applied:")
         print(*(f"  {problem}" for problem in plan.problems), ending, sep="\n", file=sys.stderr)

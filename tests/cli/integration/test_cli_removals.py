@@ -128,3 +128,8 @@ def test_one_quota_of_one_entity_is_unset(run: Ottla) -> None:
     assert run("quotas set --user alice --client-id web request_percentage=20.5").status == 0
     assert run("quotas unset --user alice request_percentage producer_byte_rate").status == 0
     wait("request_percentage 20.5")
+
+
+def test_the_note_about_an_acl_has_no_control_character(ottla: Ottla, apply: Apply, servers: str) -> None:
+    assert ottla("acls", "add", "bea", "read", "group:a\tb", "-b", servers).status == 0
+    assert "group:a\\tb" in apply("[users.bea]\n", "-b", servers).err
