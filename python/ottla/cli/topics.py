@@ -99,6 +99,8 @@ def create(
     result = run(main)
     if as_json:
         print_json(result)
+    elif result["created"] and result["partitions"] < 0:  # the broker reports the count only with DescribeConfigs
+        print(f"Created {name}.")
     elif result["created"]:
         print(f"Created {name} with {result['partitions']} partitions.")
     else:
