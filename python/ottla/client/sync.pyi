@@ -314,8 +314,10 @@ class Producer(Generic[K, V]):
         """Enqueue the rows of an Arrow table, batch or stream.
 
         Args:
-            data: Data from Polars, DuckDB, pandas or pyarrow. The columns `key`, `value`, `partition`, `timestamp`,
-                `headers` and `topic` set those fields. Without `value`, the other columns form a JSON object.
+            data: Data from Polars, DuckDB, pandas or pyarrow. A column that is a field of the `Topic`'s class sets
+                that field, whatever its name. Otherwise `key`, `partition`, `timestamp`, `headers` and `topic` set
+                those of the record, and so do `_key`, `_timestamp` and `_headers`, which take precedence. The other
+                columns form an object, unless `value` is the only one. See "Tables" in docs/client.md.
             topic: The topic of rows that name none. A `Topic` converts each key and value to its type.
 
         Returns:
@@ -323,6 +325,7 @@ class Producer(Generic[K, V]):
 
         Raises:
             KafkaError: As for `send_many`.
+            TypeError: The column for the records' timestamps has neither timestamps nor integers.
         """
     def flush(self) -> None:
         """Send all enqueued records and wait for them.
