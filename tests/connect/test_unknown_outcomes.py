@@ -80,7 +80,13 @@ def test_a_conflict_rejects_a_record_that_the_receiver_cannot_have(earlier: list
 
 
 def test_a_conflict_rejects_a_record_after_those_in_doubt() -> None:
-    assert skipped(webhook(), [504, 200, 409], is_restarted=True) == [1]
+    assert skipped(webhook(), [504, 200, 409]) == [1]
+
+
+@pytest.mark.parametrize(("conflicts", "expected"), [(3, []), (4, [1])])
+def test_after_a_restart_any_conflict_is_retried_while_a_request_may_run(conflicts: int, expected: list[int]) -> None:
+    """The previous task may have had a larger `batch.size`."""
+    assert skipped(webhook(timeout_ms=2_500), [200, *[409] * conflicts], is_restarted=True) == expected
 
 
 @pytest.mark.parametrize("status", [400, 413, 422])

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import logging
+import math
 import re
 import time
 from collections.abc import Container, Mapping, Sequence
@@ -116,6 +117,7 @@ class HttpTask(SinkTask[C]):
     conflict_timeout_ms: int | None = None
     _first_conflict_at: float | None = None
     """When the batch that is being retried first got the status 409."""
+    _takeover_ends_at = -math.inf
     accepts_web_pages = False
     """Whether a web page can be a successful response. A web application or a login proxy sends one for any path."""
 
@@ -140,6 +142,9 @@ class HttpTask(SinkTask[C]):
     async def open(self, partitions: Sequence[TopicPartition]) -> None:
         if await self.context.has_written_before():
             self._in_doubt.on_taken_over(partitions, self.config.batch_size)
+            # The previous task may have had larger batches, or have failed to commit one. So for as long as its last
+            # request may take, any record may be in that request.
+            self._takeover_ends_at = anyio.current_time() + self.config.timeout_ms / 1000
 
     async def send(self, records: Sequence[SinkRecord]) -> None:
         """Send one batch.
@@ -168,7 +173,8 @@ class HttpTask(SinkTask[C]):
         self._has_accepted = self._has_accepted or any(record.value is not None for record in records)
 
     def _is_conflict_retried(self) -> bool:
-        if not self._in_doubt.includes_batch:
+        is_taking_over = anyio.current_time() < self._takeover_ends_at
+        if not self._in_doubt.includes_batch and not is_taking_over:
             return False
         if self._first_conflict_at is None:
             self._first_conflict_at = anyio.current_time()
