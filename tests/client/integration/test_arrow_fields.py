@@ -182,3 +182,9 @@ def test_a_scan_of_undecoded_records_is_sent_unchanged(broker: EmbeddedBroker, v
 def test_a_field_that_a_scan_renames_is_sent_under_its_name(broker: EmbeddedBroker, format_: str) -> None:
     value = make_dataclass("Moved", [("_offset", int), ("_key", str)])(5, "field")
     assert copied(broker, value, "own", format=format_).value == value
+
+
+def test_a_column_without_a_field_is_reported(broker: EmbeddedBroker, caplog: pytest.LogCaptureFixture) -> None:
+    table = pa.table({"sensor": ["roof"], "Timestamp": [YESTERDAY], "key": [b"k"]})
+    send(broker, table, Topic("misspelled", Reading))
+    assert "has no field for the columns ['Timestamp']" in caplog.text

@@ -7,12 +7,14 @@ import json
 import re
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
+from functools import lru_cache
 from typing import Any, Final
 from uuid import UUID
 
 from ottla._schemas.column_names import column_names
 from ottla._schemas.models import Model
 from ottla.client._consumer.arrow import load_pyarrow
+from ottla.client._network.thread import log
 from ottla.client._records import ProducerRecord
 from ottla.client._serde import Serde
 from ottla.client._topic import Topic
@@ -67,6 +69,10 @@ class _Conversion:
         self._has_registry = isinstance(serde, TopicSerde) and serde.bind is not None
         self.fields = () if self._model is None else self._model.field_names
 
+    def reads(self, name: str) -> bool:
+        """Return whether a column of this name reaches the value."""
+        return self._model is None or name in self.fields or self._model.reads(name)
+
     def from_cell(self, cell: Any) -> Any:
         if self._kind is bytes:
             return _bytes(cell)
@@ -111,6 +117,8 @@ def _cells(batch: Any, name: str, convert: Callable[[Any], Any]) -> Iterator[Any
 
 def _records(batch: Any, topic: str | None, keys: _Conversion, values: _Conversion) -> Iterator[object]:
     columns = _assign_columns(batch.schema.names, values.fields)
+    if ignored := tuple(name for name in columns.of_value or () if not values.reads(name)):
+        _warn_once(str(topic), ignored)
     to_key = keys.from_key_text if columns.of_record.get("key") == "_key" else keys.from_cell
     if "timestamp" in columns.of_record:
         batch = _with_milliseconds(batch, columns.of_record["timestamp"])
@@ -125,6 +133,12 @@ def _records(batch: Any, topic: str | None, keys: _Conversion, values: _Conversi
             headers=[(header["key"], _bytes(header["value"])) for header in record.get("headers") or ()],
             timestamp_ms=record.get("timestamp"),
         )
+
+
+@lru_cache(maxsize=100)
+def _warn_once(topic: str, columns: tuple[str, ...]) -> None:
+    """Report columns without a field. A misspelled one would silently leave its field at the default."""
+    log.warning("send_arrow: the class of %s has no field for the columns %s, which are not sent", topic, list(columns))
 
 
 def _with_milliseconds(batch: Any, name: str) -> Any:
