@@ -59,7 +59,8 @@ def test_fetches_fail_and_commits_are_late(broker: EmbeddedBroker) -> None:
         producer.send_and_wait(topic, b"a")
     broker.faults.fail("Fetch", "NOT_LEADER_OR_FOLLOWER", topic=topic)
     broker.faults.delay("OffsetCommit", seconds=0.3)
-    with Consumer(broker.bootstrap_servers, group_id="g", auto_offset_reset="earliest") as consumer:
+    # An automatic commit could take the delay, and begin before the measurement does.
+    with Consumer(broker.bootstrap_servers, group_id="g", enable_auto_commit=False) as consumer:
         consumer.subscribe(topic)
         assert next(iter(consumer)).value == b"a"
         began_s = time.monotonic()
