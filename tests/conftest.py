@@ -112,11 +112,14 @@ def kind(nodeid: str) -> str:
 
 @pytest.hookimpl(wrapper=True)
 def pytest_collection() -> Iterator[None]:
-    """Skip garbage collection during the imports, which create little garbage."""
+    """Skip garbage collection during the imports, which create little garbage, and exempt their objects from it."""
     gc.disable()
     try:
         return (yield)
     finally:
+        # A full collection of all tests and libraries takes half a second of CPU. It stops an embedded broker too,
+        # for longer than the session timeouts that tests use.
+        gc.freeze()
         gc.enable()
 
 

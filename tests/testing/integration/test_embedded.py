@@ -88,7 +88,8 @@ def test_an_automatically_chosen_port_is_released() -> None:
 
 
 def in_child(broker: EmbeddedBroker, topic: str, results: multiprocessing.SimpleQueue[object]) -> None:
-    assert gc.get_freeze_count() > 10_000, "the child must not collect its parent's objects"
+    is_collected = any(each is broker for each in gc.get_objects())  # frozen objects are not listed
+    assert not is_collected, "the child must not collect its parent's objects"
     gc.collect()
     try:
         broker.clock.advance(seconds=1)
