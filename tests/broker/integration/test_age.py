@@ -54,7 +54,7 @@ def use_once(broker: BrokerProcess | EmbeddedBroker, wire: Wire, number: int) ->
     assert producer.end(commit=True) is ErrorCode.NONE
     assert wire.values(topic)[0] == b"value"
 
-    member = Classic(wire, classic)
+    member = Classic(wire, classic, session_ms=30_000)
     assert member.beat() is ErrorCode.NONE
     leave = LeaveGroupRequest(group_id=classic, members=(MemberIdentity(member_id=member.member_id),))
     assert wire.request(ApiKey.LEAVE_GROUP, 5, leave).error_code is ErrorCode.NONE

@@ -44,14 +44,15 @@ SETTINGS = {
 class Classic:
     """The only member, and so the leader, of a classic group."""
 
-    def __init__(self, wire: Wire, group: str) -> None:
+    def __init__(self, wire: Wire, group: str, *, session_ms: int = SESSION_MS) -> None:
         self.wire, self.group, self.member_id = wire, group, ""
+        self._session_ms = session_ms
         self.join()
 
     def join(self) -> None:
         request = JoinGroupRequest(
             group_id=self.group,
-            session_timeout_ms=SESSION_MS,
+            session_timeout_ms=self._session_ms,
             rebalance_timeout_ms=10_000,
             member_id=self.member_id,
             protocol_type="consumer",
