@@ -47,12 +47,20 @@ class _Network(Network):
         self._bootstrap_id: int | None = None
 
     async def send(
-        self, node_id: int, api: ApiKey, message: Any, *, version_max: int | None = None, timeout_ms: int | None = None
+        self,
+        node_id: int,
+        api: ApiKey,
+        message: Any,
+        *,
+        version_max: int | None = None,
+        timeout_ms: int | None = None,
+        bypass_long_polls: bool = False,
     ) -> Any:
         if self._bootstrap_id is None:
             self._bootstrap_id = self._cluster.random.choice(self._cluster.nodes).node_id
         chosen = self._bootstrap_id if node_id == BOOTSTRAP_NODE else node_id
-        if (peer := self._peers.get(key := (chosen, api is ApiKey.FETCH))) is None:
+        is_long_poll = api is ApiKey.FETCH and not bypass_long_polls
+        if (peer := self._peers.get(key := (chosen, is_long_poll))) is None:
             address: Any = partial(tuple, (f"node{chosen}", 9092))
             peer = self._peers[key] = Peer(chosen, address)
             self._nursery.start_soon(peer.run)
