@@ -43,6 +43,7 @@ def pytest_configure(config: pytest.Config) -> None:
     config.option.hypothesis_seed = config.getoption("hypothesis_seed", None) or os.environ.get("SOAK_SEED")
     for name in ("OTTLA_BOOTSTRAP_SERVER", "OTTLA_CLIENT_CONFIG", "OTTLA_REGISTRY_URL", *TERMINAL_VARIABLES):
         os.environ.pop(name, None)
+    os.environ.setdefault("TEST_OTTLA_SKIP_SYNCS", "1")
     # A script's `&` ignores SIGINT and SIGQUIT, and nohup ignores SIGHUP. A child process inherits ignored signals, but
     # not handlers.
     signal.signal(signal.SIGINT, signal.default_int_handler)

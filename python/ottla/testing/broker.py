@@ -14,6 +14,7 @@ from types import TracebackType
 
 from ottla._common.platform import wait_stopped
 from ottla.testing.embedded_broker import START_TIMEOUT_S, STOP_TIMEOUT_S, BrokerFailed, EmbeddedBroker
+from ottla.testing.syncs import SKIP_VARIABLE, without_syncs
 
 __all__ = ["BrokerFailed", "BrokerProcess", "EmbeddedBroker"]
 
@@ -81,7 +82,8 @@ class BrokerProcess:
         """
         log_dirs = self.settings.get("log.dirs", str(self.data_dir))
         command = [sys.executable, "-P", "-m", "ottla.broker", "--data-dir", log_dirs, "--port", str(self.port)]
-        for key, value in self.settings.items():
+        settings = without_syncs(self.settings) if os.environ.get(SKIP_VARIABLE) == "1" else self.settings
+        for key, value in settings.items():
             command += ["--set", f"{key}={value}"]
         environment = {k: v for k, v in os.environ.items() if not k.startswith("OTTLA_")}
         self.output_path.parent.mkdir(parents=True, exist_ok=True)

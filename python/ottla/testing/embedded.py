@@ -76,7 +76,8 @@ def embedded(
             possible, and deleted on exit.
         brokers: The number of brokers.
         port: The client port of the first broker; further brokers use the following ports. 0 picks free ports.
-        settings: Broker settings, with the keys of `server.properties`. They override `SETTINGS`.
+        settings: Broker settings, with the keys of `server.properties`. They override `SETTINGS`. No topic is synced to
+            disk, unless they set `ottla.sync.enable`.
         faults: Enables `broker.faults`, which fails, delays or drops selected requests.
         registry: Also runs a schema registry, at `broker.registry_url`. Extra `registry`.
 

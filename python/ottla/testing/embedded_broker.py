@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import os
 import queue
 import shutil
 import threading
@@ -25,6 +26,7 @@ from ottla.testing.embedded_registry import EmbeddedRegistry
 from ottla.testing.faults import FaultProxy, Faults
 from ottla.testing.fork import Owner, is_socket_on
 from ottla.testing.memory import new_directory
+from ottla.testing.syncs import SKIP_VARIABLE, without_syncs
 
 __all__ = ["BrokerFailed", "Clock", "EmbeddedBroker"]
 
@@ -107,6 +109,8 @@ class EmbeddedBroker(Owner, WithClientConfig):
     `async with` works under both asyncio and Trio. `ottla.embedded()` creates one with defaults for tests. A forked
     child may connect to the broker, but the methods that control it raise `ForkedBroker` there.
 
+    It syncs no topic to disk. For data that must survive a power failure, set `ottla.sync.enable` in `settings`.
+
     Attributes:
         data_dir: The data directory.
         clock: The broker's clock, which a test can advance.
@@ -143,6 +147,8 @@ class EmbeddedBroker(Owner, WithClientConfig):
         self._has_proxy, self._proxy_port = bool(faults), port
         listeners = {"listeners": _listener(0 if faults else port)}
         self._settings = {"log.dirs": str(self.data_dir), **listeners, **(settings or {})}
+        if os.environ.get(SKIP_VARIABLE) != "0":
+            self._settings = without_syncs(self._settings)
         self.server: Server = Server(self._settings)
         self._movable_clock = MovableClock()
         self.clock: Clock = Clock([self])

@@ -149,7 +149,7 @@ TOPIC_KEYS: Final[Mapping[str, ConfigKey]] = by_name(
             "flush.messages",
             LONG,
             LONG_MAX,
-            "Sync the log to disk after this many records; with 1, acknowledged records survive a power failure.",
+            "Sync the log to disk after this many records; with 1, even acks=1 waits for the sync.",
             "log.flush.interval.messages",
             valid=at_least(1),
         ),
@@ -386,6 +386,14 @@ TOPIC_KEYS: Final[Mapping[str, ConfigKey]] = by_name(
             BOOLEAN,
             "false",
             "Whether a cluster with a bucket backs the topic up as it does its internal topics.",
+            internal=True,
+        ),
+        dynamic_key(
+            "ottla.sync.enable",
+            BOOLEAN,
+            "true",
+            "Whether the high watermark waits until the in-sync replicas have synced a record to disk.",
+            "ottla.sync.enable",
             internal=True,
         ),
         dynamic_key(

@@ -22,12 +22,14 @@ import trio
 from msgspec import Struct, field
 
 from ottla._common.queues import DELAY_SUFFIX
+from ottla._common.topics import TRANSACTION_STATE
 from ottla._native import RemoteLog
 from ottla.broker.clock import clock_held, now_ms, wall_ms
 from ottla.broker.config import LogConfig, ResourceType
 from ottla.broker.config.bucket import URL, has_diskless_topic, is_in_bucket, native_settings
 from ottla.broker.config.mirror import first_epoch, mirror_state
 from ottla.broker.config.queues import native_queue_settings
+from ottla.broker.config.sync import native_sync_settings
 from ottla.broker.metadata.core.delta import MetadataDelta
 from ottla.broker.metadata.core.image import (
     EMPTY_IMAGE,
@@ -314,9 +316,10 @@ class ReplicaManager:
 
     def _reconfigured(self, image: MetadataImage, delta: MetadataDelta, *, changed: bool) -> list[TopicImage]:
         """Return the topics whose log configuration changed: all of them if the broker's configuration changed."""
-        if changed:
+        names = [resource.name for resource in delta.changed_configs if resource.type == ResourceType.TOPIC]
+        # Whether the transaction state is synced decides whether every topic syncs its transactional records.
+        if changed or TRANSACTION_STATE in names:
             return list(image.topics.values())
-        names = (resource.name for resource in delta.changed_configs if resource.type == ResourceType.TOPIC)
         return [topic for name in names if (topic := image.topic(name)) is not None]
 
     def _log_config(self, image: MetadataImage, topic: str) -> dict[str, str]:
@@ -324,6 +327,7 @@ class ReplicaManager:
         of_topic = LogConfig.resolve(overrides, config).texts() | native_queue_settings(overrides)
         of_topic |= native_settings(topic, overrides, config, has_diskless=self._has_diskless)
         of_topic |= mirror_state(overrides)
+        of_topic |= native_sync_settings(overrides, image.config(ResourceType.TOPIC, TRANSACTION_STATE), config)
         return of_topic | {key: str(self._metadata.config.integer(key)) for key in PRODUCER_KEYS}
 
     async def _to_open(self, image: MetadataImage, delta: MetadataDelta) -> list[_Opening]:

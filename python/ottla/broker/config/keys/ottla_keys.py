@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from ottla._config.definition import BOOLEAN, INT, LIST, LONG, STRING, ConfigKey, at_least, one_of
-from ottla.broker.config.keys.row import LOW, MEDIUM, key
+from ottla.broker.config.keys.row import CLUSTER_WIDE, HIGH, LOW, MEDIUM, key
 
 OWN_KEYS: Final[tuple[ConfigKey, ...]] = (
     key(
@@ -98,11 +98,27 @@ OWN_KEYS: Final[tuple[ConfigKey, ...]] = (
     ),
     key("ottla.sasl.oauthbearer.required.scopes", LIST, "", LOW, "Scopes that every OAuth token must have."),
     key(
+        "ottla.sync.enable",
+        BOOLEAN,
+        "true",
+        HIGH,
+        "Whether the high watermark waits until the in-sync replicas have synced a record to disk, so that acks=all "
+        "survives a power failure. With false, Kafka's behaviour applies. A topic may set the same key.",
+        mode=CLUSTER_WIDE,
+    ),
+    key(
         "ottla.topic.storage.default",
         STRING,
         "local",
         MEDIUM,
         "The storage of new topics that choose none, internal topics included: local, tiered or diskless.",
         valid=one_of("local", "tiered", "diskless"),
+    ),
+    key(
+        "ottla.unsafe.skip.syncs",
+        BOOLEAN,
+        "false",
+        LOW,
+        "For tests: ignores ottla.sync.enable, also where a topic sets it. A power failure then loses records.",
     ),
 )

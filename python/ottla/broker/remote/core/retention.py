@@ -34,7 +34,7 @@ _LAGS: Final = ("min.compaction.lag.ms", "max.compaction.lag.ms")
 _LIMITS: Final = ("retention.ms", "retention.bytes", "delete.retention.ms", *_LAGS)
 """The topic keys for which a higher value keeps more, and a negative one everything."""
 _STORAGE: Final = ("max.message.bytes", "segment.ms", "local.retention.ms", "local.retention.bytes")
-_DURABILITY: Final = ("flush.messages", "flush.ms", UNCLEAN)
+_DURABILITY: Final = ("flush.messages", "flush.ms", "ottla.sync.enable", UNCLEAN)
 """The metadata has `min.insync.replicas`."""
 _TOPIC_DEFAULTS: Final = {
     TOPIC_KEYS[name].synonyms[0][0]: TOPIC_KEYS[name] for name in (_POLICY, *_LIMITS, *_STORAGE, *_DURABILITY)

@@ -1,0 +1,37 @@
+"""Which appends are synced to disk before the high watermark passes them."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Final
+
+from ottla.broker.config.bucket import is_diskless
+from ottla.broker.config.effective import BrokerConfig, topic_setting
+from ottla.broker.config.topic import TOPIC_KEYS
+
+SYNC_ENABLE: Final = "ottla.sync.enable"
+"""The key of a topic, and of its default on a broker."""
+SKIP_SYNCS: Final = "ottla.unsafe.skip.syncs"
+"""The key with which a test broker treats every topic as unsynced, whatever the topic's configuration says."""
+SYNC_TRANSACTIONS: Final = "ottla.sync.transactions"
+"""Not a setting: it makes the data plane sync transactional batches and markers, also in an unsynced topic."""
+
+
+def is_synced(overrides: Mapping[str, str], config: BrokerConfig) -> bool:
+    """Return whether a topic with these overrides is configured to be synced on this broker."""
+    return bool(topic_setting(TOPIC_KEYS[SYNC_ENABLE], overrides, config)[0])
+
+
+def native_sync_settings(
+    overrides: Mapping[str, str], transaction_state: Mapping[str, str], config: BrokerConfig
+) -> dict[str, str]:
+    """Return the data plane's sync settings for a topic. `transaction_state` has the overrides of that topic."""
+    if config.boolean(SKIP_SYNCS) or is_diskless(overrides):  # the bucket has a diskless topic's records
+        return {SYNC_ENABLE: "false", SYNC_TRANSACTIONS: "false"}
+    # A commit that survives a power failure must find its records, and a completed transaction its markers. A
+    # diskless state topic is as durable as a synced one.
+    is_state_durable = is_synced(transaction_state, config) or is_diskless(transaction_state)
+    return {
+        SYNC_ENABLE: str(is_synced(overrides, config)).lower(),
+        SYNC_TRANSACTIONS: str(is_state_durable).lower(),
+    }

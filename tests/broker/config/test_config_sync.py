@@ -1,0 +1,42 @@
+"""Which topics and transactions the data plane is told to sync."""
+
+from __future__ import annotations
+
+import pytest
+
+from ottla.broker.config import BrokerConfig
+from ottla.broker.config.sync import SKIP_SYNCS, SYNC_ENABLE, SYNC_TRANSACTIONS, native_sync_settings
+from ottla.testing.syncs import without_syncs
+
+ON, OFF = {SYNC_ENABLE: "true"}, {SYNC_ENABLE: "false"}
+DISKLESS = {"diskless.enable": "true"}
+
+
+@pytest.mark.parametrize(
+    ("broker", "topic", "state", "expected"),
+    [
+        pytest.param({}, {}, {}, ("true", "true"), id="defaults"),
+        pytest.param({}, OFF, {}, ("false", "true"), id="unsynced topic"),
+        pytest.param(OFF, {}, {}, ("false", "false"), id="unsynced broker"),
+        pytest.param(OFF, ON, {}, ("true", "false"), id="synced topic on an unsynced broker"),
+        pytest.param(OFF, {}, ON, ("false", "true"), id="synced transaction state"),
+        pytest.param(OFF, {}, DISKLESS, ("false", "true"), id="diskless transaction state"),
+        pytest.param({}, ON | DISKLESS, {}, ("false", "false"), id="diskless topic"),
+        pytest.param({SKIP_SYNCS: "true"}, ON, ON, ("false", "false"), id="test broker"),
+    ],
+)
+def test_what_is_synced(
+    broker: dict[str, str], topic: dict[str, str], state: dict[str, str], expected: tuple[str, str]
+) -> None:
+    settings = native_sync_settings(topic, state, BrokerConfig.load(broker))
+    assert (settings[SYNC_ENABLE], settings[SYNC_TRANSACTIONS]) == expected
+
+
+def test_a_dynamic_default_overrides_the_static_one() -> None:
+    config = BrokerConfig.load(ON).with_dynamic(default=OFF)
+    assert native_sync_settings({}, {}, config)[SYNC_ENABLE] == "false"
+
+
+def test_a_test_broker_skips_syncs_unless_its_settings_decide() -> None:
+    assert without_syncs({}) == {SKIP_SYNCS: "true"}
+    assert without_syncs(ON) == ON
