@@ -60,6 +60,22 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.log_dir }} on {{ $labels.instance }} is offline. Repair the disk, and restart the broker."
+      - alert: OttlaDamagedRecords
+        expr: ottla_storage_conditions{kind=~"damaged|repairing"} > 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} has damaged records that it has not repaired. Run `ottla why cluster`."
+      - alert: OttlaRecordsRepaired
+        expr: ottla_storage_conditions{kind="repaired"} > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has repaired damaged records. Check its disk."
+      - alert: OttlaRecordsSetAsideOrLost
+        expr: ottla_storage_conditions{kind=~"set_aside|lost"} > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "Records have left a log on {{ $labels.instance }}: {{ $labels.kind }}. Run `ottla why cluster`."
       - alert: OttlaHangingTransaction
         expr: ottla_partitions_with_late_transactions > 0
         for: 1m

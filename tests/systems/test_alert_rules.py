@@ -25,12 +25,21 @@ FAULTS = {
     "OttlaIsrFlapping": ("ottla_isr_shrinks_total", "0+1x90"),
     "OttlaDiskFull": ("ottla_log_dir_full", "0 1x90"),
     "OttlaLogDirOffline": ("ottla_log_dir_offline", "0 1x90"),
+    "OttlaDamagedRecords": ('ottla_storage_conditions{kind="damaged"}', "0 1x90"),
+    "OttlaRecordsRepaired": ('ottla_storage_conditions{kind="repaired"}', "0 1x90"),
+    "OttlaRecordsSetAsideOrLost": ('ottla_storage_conditions{kind="set_aside"}', "0 1x90"),
     "OttlaHangingTransaction": ("ottla_partitions_with_late_transactions", "0 1x90"),
     "OttlaServerErrors": ("ottla_response_errors_total", "0+9x90"),
     "OttlaOpenFilesNearLimit": ("process_open_fds", "10 90x90"),
     "OttlaCertificateExpiresSoon": ("ottla_certificate_expiry_seconds", "9999999 99999x90"),
 }
 """For each alert, a series that starts healthy and makes it fire within an hour."""
+
+
+def labelled(series: str) -> str:
+    name, _, own_labels = series.removesuffix("}").partition("{")
+    labels = filter(None, (own_labels, 'job="ottla",instance="h1",error="KAFKA_STORAGE_ERROR"'))
+    return f"{name}{{{','.join(labels)}}}"
 
 
 @pytest.mark.systems
@@ -44,11 +53,10 @@ def test_promtool_accepts_the_page_and_each_alert_fires_only_on_its_fault(tmp_pa
             for alert, (name, values) in FAULTS.items()
         }
         series["process_max_fds"] = "100x90"
-        labels = '{job="ottla",instance="h1",error="KAFKA_STORAGE_ERROR"}'
         firing = [{"labels": f'{{alertname="{faulty}"}}', "value": 1}] if faulty else []
         cases.append({
             "interval": "1m",
-            "input_series": [{"series": n + labels, "values": v} for n, v in series.items()],
+            "input_series": [{"series": labelled(n), "values": v} for n, v in series.items()],
             "promql_expr_test": [
                 {"expr": 'count by (alertname) (ALERTS{alertstate="firing"})', "eval_time": "1h", "exp_samples": firing}
             ],

@@ -219,16 +219,43 @@ _BUCKET_USE: Final = _make_class(
     },
 )
 _STRAYS: Final = _make_class("StrayPartitions", {"count": _field("int32"), "size_bytes": _field("int64")})
+_STORAGE_CONDITION: Final = _make_class(
+    "StorageCondition",
+    {
+        "kind": _field("string"),
+        "topic": _field("string"),
+        "partition_index": _field("int32", -1),
+        "first_offset": _field("int64", -1),
+        "end_offset": _field("int64", -1),
+        "time_ms": _field("int64", -1),
+        "reason": _field("string"),
+        "path": _field("string"),
+    },
+)
+_SCRUB_PROGRESS: Final = _make_class(
+    "ScrubProgress",
+    {
+        "verified_bytes": _field("int64"),
+        "total_bytes": _field("int64"),
+        "passes": _field("int64"),
+        "last_pass_ms": _field("int64", -1),
+    },
+)
 _LOG_DIRS_REQUEST: Final = {
     "DescribeLogDirsRequest": _append(
         include_remote=_custom_field(0, bool, False, kafka_type="bool"),
         include_strays=_custom_field(1, bool, False, kafka_type="bool"),
+        include_storage=_custom_field(2, bool, False, kafka_type="bool"),
     )
 }
 _LOG_DIRS_RESPONSE: Final = {
     "DescribeLogDirsResult": _append(strays=_custom_field(0, _struct(_STRAYS, is_array=True)[0], ())),
     "DescribeLogDirsPartition": _append(remote=_custom_field(0, _struct(_REMOTE_PARTITION, is_array=True)[0], ())),
-    "DescribeLogDirsResponse": _append(bucket=_custom_field(0, _struct(_BUCKET_USE, is_array=True)[0], ())),
+    "DescribeLogDirsResponse": _append(
+        bucket=_custom_field(0, _struct(_BUCKET_USE, is_array=True)[0], ()),
+        storage=_custom_field(1, _struct(_STORAGE_CONDITION, is_array=True)[0], ()),
+        scrub=_custom_field(2, _struct(_SCRUB_PROGRESS, is_array=True)[0], ()),
+    ),
 }
 _SHARE_DELIVERIES: Final = _make_class(
     "ShareDeliveries",

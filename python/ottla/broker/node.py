@@ -21,6 +21,7 @@ from msgspec import Struct
 from ottla._common.topics import METADATA_PARTITION
 from ottla._native import DataPlane
 from ottla.broker.batching import RequestBatch
+from ottla.broker.clock import wall_ms
 from ottla.broker.config import BrokerConfig, check_broker_config
 from ottla.broker.config.bucket import URL, check_bucket_settings, check_needs_no_bucket
 from ottla.broker.config.controller_settings import CLUSTER_DEFAULTS
@@ -369,6 +370,7 @@ class BrokerServer:
             *network_families(self._metrics, self._plane.metrics(), connections=len(self._connections)),
             *log_dir_families(self._plane, self._dirs),
             *stray_families(self._storage.strays),
+            *self._storage.report.families(wall_ms()),
             *log_families(self._plane),
             *transaction_families(self._plane, self._publisher.broker_config),
             *await self._share.families(),

@@ -177,9 +177,13 @@ def cluster(bootstrap_server: Bootstrap = BOOTSTRAP_DEFAULT, sample: Sample = No
 
     Example: ottla why cluster
     """
+    from ottla.console.storage_health import of_scrubs
+
     snapshot = _watch(bootstrap_server, sample)
     checked = "the parts that could be read" if snapshot.gaps else "brokers, replicas, transactions, queues and groups"
     _print(snapshot.findings, as_json=as_json, otherwise=f"Found nothing wrong with {checked}.")
+    if not as_json and snapshot.scrubs:
+        _print(list(of_scrubs(snapshot, snapshot.seen_ms)), as_json=False)
     leaders = (p.leader_id for state in snapshot.topics.values() for p in state.view.partitions.values())
     has_failed_disk = any(
         disk.error_code is not ErrorCode.NONE for disks in snapshot.log_dirs.values() for disk in disks

@@ -20,6 +20,7 @@ from ottla.console.formatting import counted, duration, number, size, some
 from ottla.console.mirror_health import of_mirrors
 from ottla.console.queue_health import of_share_group
 from ottla.console.snapshot import SEVERITIES, ClusterSnapshot, Finding, GroupState, OpenTransaction, Severity
+from ottla.console.storage_health import damaged_replicas, of_storage
 from ottla.errors import ErrorCode
 
 LATE_MS: Final = 30_000
@@ -57,6 +58,7 @@ def of_cluster(snapshot: ClusterSnapshot, now_ms: int) -> list[Finding]:
     """Return all findings that need attention. The groups' findings must already be computed."""
     found = [
         *of_brokers(snapshot, now_ms),
+        *of_storage(snapshot, now_ms),
         *of_bucket(snapshot),
         *of_mirrors(snapshot),
         *of_partitions(snapshot, snapshot.degraded, now_ms),
@@ -73,6 +75,7 @@ def of_topic(snapshot: ClusterSnapshot, name: str, now_ms: int, *, index: int | 
     """Return the findings for the replicas and open transactions of a topic, or of one of its partitions."""
     degraded = {name: [i for i in snapshot.degraded.get(name, ()) if index in (None, i)]}
     found = [*of_controller(snapshot), *of_partitions(snapshot, degraded, now_ms), *of_bucket(snapshot, name, index)]
+    found += of_storage(snapshot, now_ms, name, index)
     found += of_mirrors(snapshot, name, index)
     for partition, transaction in snapshot.transactions.items():
         if partition.topic == name and index in (None, partition.partition):
@@ -158,6 +161,7 @@ def _stray_removal(log_dir: str) -> str:
 def of_partitions(snapshot: ClusterSnapshot, degraded: Mapping[str, Iterable[int]], now_ms: int) -> Iterator[Finding]:
     """Yield one finding per cause and broker, covering all affected partitions."""
     causes: dict[tuple[bool, str, int], list[TopicPartition]] = {}
+    damaged = damaged_replicas(snapshot)
     for name, indexes in degraded.items():
         for index in indexes:
             partition, view = TopicPartition(name, index), snapshot.topics[name].view.partitions[index]
@@ -167,6 +171,8 @@ def of_partitions(snapshot: ClusterSnapshot, degraded: Mapping[str, Iterable[int
                     continue  # the leader is the cause, and no other replica has been elected yet
                 if not snapshot.is_up(replica):
                     cause = "down"
+                elif (partition, replica) in damaged:
+                    cause = "damaged"
                 elif replica in view.offline_replicas:
                     cause = "disk"
                 elif replica in view.isr:
@@ -184,6 +190,10 @@ def of_partitions(snapshot: ClusterSnapshot, degraded: Mapping[str, Iterable[int
             "disk": (
                 f"The disk with the replica on broker {broker_id} has failed, or was unmounted or replaced.",
                 DISK_REMEDY,
+            ),
+            "damaged": (
+                f"The replica on broker {broker_id} has damaged records.",
+                "It rejoins the ISR when it has copied them from another replica.",
             ),
             "moving": (f"A reassignment copies to broker {broker_id}, which has {has}.", "This ends by itself."),
             "slow": (

@@ -12,7 +12,13 @@ from ottla._common.member_events import MemberChange
 from ottla._common.topic_partition import TopicPartition
 from ottla._common.topics import is_service_topic
 from ottla._protocol.messages.describe_groups import MemberEvent
-from ottla._protocol.messages.describe_log_dirs import BucketUse, DescribeLogDirsResult, RemotePartition
+from ottla._protocol.messages.describe_log_dirs import (
+    BucketUse,
+    DescribeLogDirsResult,
+    RemotePartition,
+    ScrubProgress,
+    StorageCondition,
+)
 from ottla.client import (
     Broker,
     GroupDescription,
@@ -240,6 +246,9 @@ class ClusterSnapshot:
     """The tiered and diskless replicas, by partition and broker."""
     buckets: dict[int, BucketUse] = field(default_factory=dict)
     """Each broker's requests to the object store."""
+    storage: dict[int, Sequence[StorageCondition]] = field(default_factory=dict)
+    """The damaged, repaired, set-aside and lost records, by broker."""
+    scrubs: dict[int, ScrubProgress] = field(default_factory=dict)
     reassignments: dict[TopicPartition, Reassignment] = field(default_factory=dict)
     topics: dict[str, TopicState] = field(default_factory=dict)
     degraded: dict[str, list[int]] = field(default_factory=dict)

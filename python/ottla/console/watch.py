@@ -29,6 +29,7 @@ from ottla.console.bucket_health import stored_bytes
 from ottla.console.history import Series
 from ottla.console.queue_health import of_queue
 from ottla.console.snapshot import ClusterSnapshot, GroupState, OpenTransaction, QueueState, TopicState
+from ottla.console.storage_health import damaged_replicas
 from ottla.errors import ErrorCode, KafkaError
 
 REQUEST_TIMEOUT_MS: Final = 5_000
@@ -126,10 +127,11 @@ class Watcher:
         limit_s = REQUEST_TIMEOUT_MS / 1000 if snapshot.unresponsive else math.inf
         deadline_s = anyio.current_time() + NO_CONTROLLER_S if snapshot.no_controller else math.inf
         for name, step in (
+            # This step needs no leader and no controller, so it comes before those that may use up the time.
+            ("log directories", self._poll_log_dirs),
             ("offsets", self._poll_offsets),
             ("read-only topics", self._poll_mirrors),
             ("reassignments", self._poll_reassignments),
-            ("log directories", self._poll_log_dirs),
             ("transactions", self._poll_transactions),
             ("queues", self._poll_queues),
             ("groups", self._poll_groups),
@@ -405,19 +407,23 @@ class Watcher:
     async def _poll_log_dirs(self) -> None:
         snapshot = self.snapshot
         is_known = all(topic.size is not None for topic in snapshot.topics.values())
-        if self._rounds % SLOW_EVERY and is_known and not snapshot.reassignments:
+        if self._rounds % SLOW_EVERY and is_known and not (snapshot.reassignments or damaged_replicas(snapshot)):
             return
-        log_dirs = {}
+        log_dirs, storage = {}, {}
+        scrubs: dict[int, Any] = {}
         buckets: dict[int, Any] = {}
         # Only Ottla knows the tagged fields. Other brokers skip them.
-        request = DescribeLogDirsRequest(topics=None, include_remote=True, include_strays=True)
+        request = DescribeLogDirsRequest(topics=None, include_remote=True, include_strays=True, include_storage=True)
         for broker_id in sorted(snapshot.brokers.keys() - snapshot.unresponsive.keys()):
             response = await self._network.send(broker_id, ApiKey.DESCRIBE_LOG_DIRS, request)
             if response.error_code is not ErrorCode.NONE:
                 raise KafkaError(response.error_code)
             log_dirs[broker_id] = response.results
             buckets.update((broker_id, bucket) for bucket in response.bucket)
+            storage[broker_id] = response.storage
+            scrubs.update((broker_id, scrub) for scrub in response.scrub)
         snapshot.log_dirs, snapshot.buckets = log_dirs, buckets
+        snapshot.storage, snapshot.scrubs = storage, scrubs
         replicas = {
             (TopicPartition(topic.name, partition.partition_index), broker_id): partition
             for broker_id, directories in log_dirs.items()

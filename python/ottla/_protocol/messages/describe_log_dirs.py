@@ -19,6 +19,7 @@ class DescribeLogDirsRequest(Struct, frozen=True, kw_only=True):
     topics: tuple[DescribableLogDirTopic, ...] | None = ()
     include_remote: Annotated[bool, Wire(tag=20000, since=4)] = False
     include_strays: Annotated[bool, Wire(tag=20001, since=4)] = False
+    include_storage: Annotated[bool, Wire(tag=20002, since=4)] = False
 
 
 class RemotePartition(Struct, frozen=True, kw_only=True):
@@ -68,11 +69,31 @@ class BucketUse(Struct, frozen=True, kw_only=True):
     error: str = ""
 
 
+class StorageCondition(Struct, frozen=True, kw_only=True):
+    kind: str = ""
+    topic: str = ""
+    partition_index: Int32 = -1
+    first_offset: Int64 = -1
+    end_offset: Int64 = -1
+    time_ms: Int64 = -1
+    reason: str = ""
+    path: str = ""
+
+
+class ScrubProgress(Struct, frozen=True, kw_only=True):
+    verified_bytes: Int64 = 0
+    total_bytes: Int64 = 0
+    passes: Int64 = 0
+    last_pass_ms: Int64 = -1
+
+
 class DescribeLogDirsResponse(Struct, frozen=True, kw_only=True):
     throttle_time_ms: Millis32 = 0
     error_code: Annotated[ErrorCode, Wire(since=3)] = ErrorCode.NONE
     results: tuple[DescribeLogDirsResult, ...] = ()
     bucket: Annotated[tuple[BucketUse, ...], Wire(tag=20000, since=4)] = ()
+    storage: Annotated[tuple[StorageCondition, ...], Wire(tag=20001, since=4)] = ()
+    scrub: Annotated[tuple[ScrubProgress, ...], Wire(tag=20002, since=4)] = ()
 
 
 REQUEST_FLEXIBLE_FROM = 2

@@ -38,12 +38,14 @@ from ottla._protocol.messages.describe_log_dirs import (
     RemotePartition,
     StrayPartitions,
 )
+from ottla.broker.clock import wall_ms
 from ottla.broker.metadata.runtime import MetadataPublisher
 from ottla.broker.network.context import RequestContext
 from ottla.broker.network.time_slices import map_in_slices, pause
 from ottla.broker.observability.event_log import EventLog
 from ottla.broker.storage.data_dirs import same_directory
 from ottla.broker.storage.log_moves import LogMoves
+from ottla.broker.storage.report import StorageReport
 from ottla.broker.storage.strays import StrayCounts
 from ottla.broker.threads import in_thread
 from ottla.errors import ErrorCode, KafkaError, code_of
@@ -80,6 +82,7 @@ class LogApi:
     """One thread per log directory for free-space queries, so that they do not queue behind disk reads."""
     on_log_start: Callable[[str, int], None]
     strays: StrayCounts
+    report: StorageReport
     bucket: BucketReport | None = None
 
     async def handle_delete_records(
@@ -211,7 +214,10 @@ class LogApi:
         offline = dict(self.plane.offline_log_dirs())
         results = [_offline(log_dir) if log_dir in offline else described[log_dir] for log_dir in self.log_dirs]
         results += map(_offline, self.offline_log_dirs)
-        return DescribeLogDirsResponse(results=tuple(results), bucket=(bucket.describe_bucket(),) if bucket else ())
+        response = DescribeLogDirsResponse(results=tuple(results), bucket=(bucket.describe_bucket(),) if bucket else ())
+        if request.include_storage:
+            response = replace(response, storage=self.report.conditions(wall_ms()), scrub=self.report.scrub_progress())
+        return response
 
     async def handle_alter_replica_log_dirs(
         self, context: RequestContext, request: AlterReplicaLogDirsRequest

@@ -19,6 +19,7 @@ from ottla.broker.storage.data_dirs import DataDirs, check_fork_id
 from ottla.broker.storage.directories import DirectoryAssignments
 from ottla.broker.storage.log_moves import LogMoves
 from ottla.broker.storage.partition_inventory import PartitionInventory
+from ottla.broker.storage.report import StorageReport
 from ottla.broker.storage.runtime import MaintenanceSettings, maintain_logs
 from ottla.broker.storage.strays import StrayCounts, rename_strays
 from ottla.broker.threads import in_thread
@@ -57,6 +58,7 @@ class Storage:
             plane, lifecycle.assign_replicas_to_dirs, node_id=metadata.node_id, directory_ids=dirs.directory_ids
         )
         self.strays = StrayCounts(log_dirs)
+        self.report = StorageReport()
         self.moves = LogMoves(
             plane, log_dirs, config=lambda: metadata.broker_config, on_moved=self.assignments.on_moved
         )
@@ -76,6 +78,7 @@ class Storage:
                 space_threads,
                 on_log_start,
                 self.strays,
+                self.report,
                 self.bucket,
             )
 

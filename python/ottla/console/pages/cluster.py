@@ -11,6 +11,7 @@ from starlette.responses import Response
 from ottla.client import ResourceType
 from ottla.console import health
 from ottla.console.site import Handler, PageError, Site, integer, matching, paged
+from ottla.console.storage_health import of_scrubs, of_storage
 from ottla.console.watch import now_ms
 
 SHOWN: Final = 6
@@ -32,7 +33,7 @@ async def overview(site: Site, request: Request) -> Response:
 async def brokers(site: Site, request: Request) -> Response:
     snapshot = site.snapshot
     found = [*health.of_brokers(snapshot, now_ms()), *health.of_partitions(snapshot, snapshot.degraded, now_ms())]
-    found += health.of_strays(snapshot)
+    found += [*health.of_strays(snapshot), *of_storage(snapshot, now_ms()), *of_scrubs(snapshot, now_ms())]
     disks = [
         (node, disk, [partition.partition_size for topic in disk.topics for partition in topic.partitions])
         for node, directories in snapshot.log_dirs.items()

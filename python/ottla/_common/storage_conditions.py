@@ -1,0 +1,20 @@
+"""What a broker reports about the records on its disks. Metrics, `ottla why` and the console show it."""
+
+from __future__ import annotations
+
+from enum import StrEnum
+
+
+class ConditionKind(StrEnum):
+    """The values of `StorageCondition.kind` in a DescribeLogDirs response."""
+
+    REPAIRING = "repairing"
+    """The offsets are corrupt or missing in this replica, which is looking for a copy or fetching one."""
+    DAMAGED = "damaged"
+    """The offsets are corrupt or missing in this replica, and no replica that responds has them intact."""
+    REPAIRED = "repaired"
+    """The offsets were copied from another replica."""
+    SET_ASIDE = "set_aside"
+    """The replica removed records below its high watermark from its log, and keeps them in `path`."""
+    LOST = "lost"
+    """A power failure took records that had not been synced."""

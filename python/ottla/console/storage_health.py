@@ -1,0 +1,133 @@
+"""Sans-I/O findings about damaged, repaired, set-aside and lost records, which brokers report in DescribeLogDirs."""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Final
+
+from ottla._common.storage_conditions import ConditionKind
+from ottla._common.topic_partition import TopicPartition
+from ottla._protocol.messages.describe_log_dirs import ScrubProgress, StorageCondition
+from ottla.console.formatting import duration, size, some
+from ottla.console.snapshot import ClusterSnapshot, Finding
+
+LINES_MAX: Final = 10
+"""The most ranges that one finding lists."""
+
+
+@dataclass(frozen=True, slots=True)
+class _Group:
+    """The conditions of one kind on one broker."""
+
+    broker_id: int
+    conditions: Sequence[StorageCondition]
+    now_ms: int
+
+    @property
+    def places(self) -> str:
+        partitions = dict.fromkeys(map(_place, self.conditions))
+        return some(list(partitions))
+
+    @property
+    def topic(self) -> str | None:
+        return self.conditions[0].topic or None
+
+    @property
+    def lines(self) -> str:
+        lines = [self._line(condition) for condition in self.conditions[:LINES_MAX]]
+        if len(self.conditions) > LINES_MAX:
+            lines.append(f"There are {len(self.conditions) - LINES_MAX:,} more. `ottla why topic` lists a topic's.")
+        return "\n".join(lines)
+
+    def _line(self, condition: StorageCondition) -> str:
+        parts = [_place(condition)]
+        if condition.first_offset >= 0:
+            last = condition.end_offset - 1 if condition.end_offset >= 0 else "the end"
+            parts.append(f"offsets {condition.first_offset} to {last}")
+        if condition.time_ms >= 0:
+            parts.append(f"{duration(self.now_ms - condition.time_ms)} ago")
+        return f"{', '.join(parts)}: {condition.reason}."
+
+
+def _place(condition: StorageCondition) -> str:
+    if condition.partition_index < 0:
+        return condition.topic or condition.path
+    return str(TopicPartition(condition.topic, condition.partition_index))
+
+
+def _damaged(group: _Group) -> Finding:
+    what = f"Broker {group.broker_id} has damaged records without an intact copy: {group.places}"
+    remedy = (
+        "Start any stopped replica: the repair then continues by itself. Otherwise put the segment back from a backup"
+        " while the broker is stopped, or move the consumers past these offsets. The damaged files are kept."
+    )
+    return Finding("bad", what, group.lines, remedy, topic=group.topic)
+
+
+def _repairing(group: _Group) -> Finding:
+    what = f"Broker {group.broker_id} is repairing damaged records: {group.places}"
+    return Finding("warning", what, group.lines, "It copies them from another replica by itself.", topic=group.topic)
+
+
+def _repaired(group: _Group) -> Finding:
+    what = f"Broker {group.broker_id} has repaired damaged records: {group.places}"
+    return Finding("warning", what, group.lines, "No record was lost. Check the broker's disk.", topic=group.topic)
+
+
+def _set_aside(group: _Group) -> Finding:
+    what = f"Broker {group.broker_id} has set aside records that consumers may have seen: {group.places}"
+    remedy = "They are no longer in the log. Delete their directory when you no longer need them. On the broker's host:"
+    command = shlex.join(["ottla", "dump", "--records", group.conditions[0].path])
+    return Finding("warning", what, group.lines, remedy, command, topic=group.topic)
+
+
+def _lost(group: _Group) -> Finding:
+    what = f"Broker {group.broker_id} has lost records in a power failure: {group.places}"
+    remedy = "They had not been synced. With ottla.sync.enable=true, acknowledged records survive."
+    return Finding("warning", what, group.lines, remedy, topic=group.topic)
+
+
+_FINDINGS: Final[Mapping[str, Callable[[_Group], Finding]]] = {
+    ConditionKind.DAMAGED: _damaged,
+    ConditionKind.REPAIRING: _repairing,
+    ConditionKind.REPAIRED: _repaired,
+    ConditionKind.SET_ASIDE: _set_aside,
+    ConditionKind.LOST: _lost,
+}
+
+
+def of_storage(
+    snapshot: ClusterSnapshot, now_ms: int, topic: str | None = None, index: int | None = None
+) -> Iterator[Finding]:
+    """Yield one finding per broker and kind of condition: for the whole cluster, or for one topic or partition."""
+    for broker_id, conditions in snapshot.storage.items():
+        chosen = [each for each in conditions if topic in (None, each.topic) and index in (None, each.partition_index)]
+        for kind, describe in _FINDINGS.items():
+            if of_kind := [each for each in chosen if each.kind == kind]:
+                yield describe(_Group(broker_id, of_kind, now_ms))
+
+
+def damaged_replicas(snapshot: ClusterSnapshot) -> set[tuple[TopicPartition, int]]:
+    """Return the replicas that have damaged records now, as partition and broker."""
+    return {
+        (TopicPartition(condition.topic, condition.partition_index), broker_id)
+        for broker_id, conditions in snapshot.storage.items()
+        for condition in conditions
+        if condition.kind in (ConditionKind.DAMAGED, ConditionKind.REPAIRING)
+    }
+
+
+def of_scrubs(snapshot: ClusterSnapshot, now_ms: int) -> Iterator[Finding]:
+    """Yield a note with each broker's progress in verifying its closed segments."""
+    if snapshot.scrubs:
+        lines = (f"Broker {broker_id}: {_progress(scrub, now_ms)}" for broker_id, scrub in snapshot.scrubs.items())
+        yield Finding("note", "The scrub verifies closed segments in the background", "\n".join(lines))
+
+
+def _progress(scrub: ScrubProgress, now_ms: int) -> str:
+    current = f"{size(scrub.verified_bytes)} of {size(scrub.total_bytes)} are verified."
+    if scrub.last_pass_ms < 0:
+        return f"{current} No pass has ended yet."
+    return f"{current} The last pass ended {duration(now_ms - scrub.last_pass_ms)} ago."
