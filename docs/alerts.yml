@@ -61,7 +61,7 @@ groups:
         annotations:
           summary: "{{ $labels.log_dir }} on {{ $labels.instance }} is offline. Repair the disk, and restart the broker."
       - alert: OttlaDamagedRecords
-        expr: ottla_storage_conditions{kind=~"damaged|repairing"} > 0
+        expr: ottla_storage_conditions{kind=~"corrupt|repairing"} > 0
         for: 5m
         labels: {severity: critical}
         annotations:

@@ -29,18 +29,18 @@ def test_why_cluster_names_the_offsets_of_every_kind_of_condition(kind: Conditio
 
 
 def test_why_topic_shows_only_the_requested_partition() -> None:
-    snapshot = ClusterSnapshot("host:1", storage={2: [condition(ConditionKind.DAMAGED, index) for index in (0, 1)]})
+    snapshot = ClusterSnapshot("host:1", storage={2: [condition(ConditionKind.CORRUPT, index) for index in (0, 1)]})
     assert [found.what.rpartition(": ")[2] for found in of_topic(snapshot, "orders", NOW_MS, index=1)] == ["orders-1"]
     assert of_topic(snapshot, "other", NOW_MS) == []
 
 
 def test_a_finding_lists_a_bounded_number_of_ranges() -> None:
-    snapshot = ClusterSnapshot("host:1", storage={2: [condition(ConditionKind.DAMAGED, index) for index in range(99)]})
+    snapshot = ClusterSnapshot("host:1", storage={2: [condition(ConditionKind.CORRUPT, index) for index in range(99)]})
     (found,) = of_cluster(snapshot, NOW_MS)
     assert len(found.why.split("\n")) == LINES_MAX + 1
 
 
-def test_a_damaged_replica_is_not_blamed_on_its_network() -> None:
+def test_a_corrupt_replica_is_not_blamed_on_its_network() -> None:
     snapshot = ClusterSnapshot("host:1", storage={2: [condition(ConditionKind.REPAIRING)]}, degraded={"orders": [0]})
     snapshot.brokers = {node: Broker(node, "host", node, None) for node in (1, 2)}
     snapshot.topics["orders"] = TopicState(TopicView("orders", None, False, {0: PartitionView(1, 0, (1, 2), (1,), ())}))
@@ -63,5 +63,5 @@ def test_many_events_of_one_kind_do_not_hide_another() -> None:
 def test_events_expire_and_current_conditions_do_not() -> None:
     report = StorageReport()
     report.record(condition(ConditionKind.REPAIRED))
-    report.sources.append(lambda: [condition(ConditionKind.DAMAGED)])
-    assert [each.kind for each in report.conditions(NOW_MS + EVENT_RETENTION_MS)] == [ConditionKind.DAMAGED]
+    report.sources.append(lambda: [condition(ConditionKind.CORRUPT)])
+    assert [each.kind for each in report.conditions(NOW_MS + EVENT_RETENTION_MS)] == [ConditionKind.CORRUPT]

@@ -25,7 +25,7 @@ FAULTS = {
     "OttlaIsrFlapping": ("ottla_isr_shrinks_total", "0+1x90"),
     "OttlaDiskFull": ("ottla_log_dir_full", "0 1x90"),
     "OttlaLogDirOffline": ("ottla_log_dir_offline", "0 1x90"),
-    "OttlaDamagedRecords": ('ottla_storage_conditions{kind="damaged"}', "0 1x90"),
+    "OttlaDamagedRecords": ('ottla_storage_conditions{kind="corrupt"}', "0 1x90"),
     "OttlaRecordsRepaired": ('ottla_storage_conditions{kind="repaired"}', "0 1x90"),
     "OttlaRecordsSetAsideOrLost": ('ottla_storage_conditions{kind="set_aside"}', "0 1x90"),
     "OttlaHangingTransaction": ("ottla_partitions_with_late_transactions", "0 1x90"),

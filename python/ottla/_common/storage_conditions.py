@@ -10,7 +10,7 @@ class ConditionKind(StrEnum):
 
     REPAIRING = "repairing"
     """The offsets are corrupt or missing in this replica, which is looking for a copy or fetching one."""
-    DAMAGED = "damaged"
+    CORRUPT = "corrupt"
     """The offsets are corrupt or missing in this replica, and no replica that responds has them intact."""
     REPAIRED = "repaired"
     """The offsets were copied from another replica."""

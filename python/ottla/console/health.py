@@ -20,7 +20,7 @@ from ottla.console.formatting import counted, duration, number, size, some
 from ottla.console.mirror_health import of_mirrors
 from ottla.console.queue_health import of_share_group
 from ottla.console.snapshot import SEVERITIES, ClusterSnapshot, Finding, GroupState, OpenTransaction, Severity
-from ottla.console.storage_health import damaged_replicas, of_storage
+from ottla.console.storage_health import corrupt_replicas, of_storage
 from ottla.errors import ErrorCode
 
 LATE_MS: Final = 30_000
@@ -161,7 +161,7 @@ def _stray_removal(log_dir: str) -> str:
 def of_partitions(snapshot: ClusterSnapshot, degraded: Mapping[str, Iterable[int]], now_ms: int) -> Iterator[Finding]:
     """Yield one finding per cause and broker, covering all affected partitions."""
     causes: dict[tuple[bool, str, int], list[TopicPartition]] = {}
-    damaged = damaged_replicas(snapshot)
+    corrupt = corrupt_replicas(snapshot)
     for name, indexes in degraded.items():
         for index in indexes:
             partition, view = TopicPartition(name, index), snapshot.topics[name].view.partitions[index]
@@ -171,7 +171,7 @@ def of_partitions(snapshot: ClusterSnapshot, degraded: Mapping[str, Iterable[int
                     continue  # the leader is the cause, and no other replica has been elected yet
                 if not snapshot.is_up(replica):
                     cause = "down"
-                elif (partition, replica) in damaged:
+                elif (partition, replica) in corrupt:
                     cause = "damaged"
                 elif replica in view.offline_replicas:
                     cause = "disk"

@@ -57,7 +57,7 @@ def _place(condition: StorageCondition) -> str:
     return str(TopicPartition(condition.topic, condition.partition_index))
 
 
-def _damaged(group: _Group) -> Finding:
+def _corrupt(group: _Group) -> Finding:
     what = f"Broker {group.broker_id} has damaged records without an intact copy: {group.places}"
     remedy = (
         "Start any stopped replica: the repair then continues by itself. Otherwise put the segment back from a backup"
@@ -90,7 +90,7 @@ def _lost(group: _Group) -> Finding:
 
 
 _FINDINGS: Final[Mapping[str, Callable[[_Group], Finding]]] = {
-    ConditionKind.DAMAGED: _damaged,
+    ConditionKind.CORRUPT: _corrupt,
     ConditionKind.REPAIRING: _repairing,
     ConditionKind.REPAIRED: _repaired,
     ConditionKind.SET_ASIDE: _set_aside,
@@ -109,13 +109,13 @@ def of_storage(
                 yield describe(_Group(broker_id, of_kind, now_ms))
 
 
-def damaged_replicas(snapshot: ClusterSnapshot) -> set[tuple[TopicPartition, int]]:
+def corrupt_replicas(snapshot: ClusterSnapshot) -> set[tuple[TopicPartition, int]]:
     """Return the replicas that have damaged records now, as partition and broker."""
     return {
         (TopicPartition(condition.topic, condition.partition_index), broker_id)
         for broker_id, conditions in snapshot.storage.items()
         for condition in conditions
-        if condition.kind in (ConditionKind.DAMAGED, ConditionKind.REPAIRING)
+        if condition.kind in (ConditionKind.CORRUPT, ConditionKind.REPAIRING)
     }
 
 

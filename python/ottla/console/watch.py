@@ -29,7 +29,7 @@ from ottla.console.bucket_health import stored_bytes
 from ottla.console.history import Series
 from ottla.console.queue_health import of_queue
 from ottla.console.snapshot import ClusterSnapshot, GroupState, OpenTransaction, QueueState, TopicState
-from ottla.console.storage_health import damaged_replicas
+from ottla.console.storage_health import corrupt_replicas
 from ottla.errors import ErrorCode, KafkaError
 
 REQUEST_TIMEOUT_MS: Final = 5_000
@@ -407,7 +407,7 @@ class Watcher:
     async def _poll_log_dirs(self) -> None:
         snapshot = self.snapshot
         is_known = all(topic.size is not None for topic in snapshot.topics.values())
-        if self._rounds % SLOW_EVERY and is_known and not (snapshot.reassignments or damaged_replicas(snapshot)):
+        if self._rounds % SLOW_EVERY and is_known and not (snapshot.reassignments or corrupt_replicas(snapshot)):
             return
         log_dirs, storage = {}, {}
         scrubs: dict[int, Any] = {}
