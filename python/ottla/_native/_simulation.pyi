@@ -16,6 +16,15 @@ class SimulatedDisk:
     def remove_file(self, path: str) -> None:
         """Remove a file. May raise `OSError`."""
 
+    def paths(self) -> list[str]:
+        """Return the paths of all files, in order."""
+
+    def corrupt(self, path: str, content: bytes | None) -> None:
+        """Durably set a file's content in place, or remove it with `None`. Nothing else is synced."""
+
+    def write_back(self) -> None:
+        """Sync all files and directories. May raise `OSError`."""
+
     @property
     def is_down(self) -> bool:
         """Whether the crash scheduled by `crash_after` has happened. From then on, every call fails."""

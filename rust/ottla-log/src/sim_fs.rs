@@ -175,6 +175,25 @@ impl SimFs {
         Ok(())
     }
 
+    /// Durably sets a file's content, or removes it, as a failing disk does. No fault applies, and nothing else is
+    /// synced. Open handles see the new content.
+    pub fn corrupt(&self, path: &Path, content: Option<&[u8]>) {
+        let mut state = self.state();
+        let change = if let Some(content) = content {
+            let number = find_file(&state, path).unwrap_or_else(|_| {
+                state.next_inode += 1;
+                state.next_inode
+            });
+            state.inodes.entry(number).or_default().data = content.to_vec();
+            state.sync_inode(number);
+            NameChange::Link(path.to_path_buf(), Node::File(number))
+        } else {
+            NameChange::Unlink(path.to_path_buf())
+        };
+        State::apply(&mut state.names, &change);
+        State::apply(&mut state.synced_names, &change);
+    }
+
     /// Applies a matching injected fault by stalling or failing. `Ok(true)` means that the call must succeed without
     /// effect.
     fn apply_fault<'a>(

@@ -46,6 +46,18 @@ impl SimulatedDisk {
         Ok(self.0.remove_file(&path)?)
     }
 
+    fn paths(&self) -> Vec<String> {
+        self.0.paths().iter().map(|path| path.display().to_string()).collect()
+    }
+
+    fn corrupt(&self, path: PathBuf, content: Option<&[u8]>) {
+        self.0.corrupt(&path, content);
+    }
+
+    fn write_back(&self) -> PyResult<()> {
+        Ok(self.0.sync_all("".as_ref())?)
+    }
+
     #[getter]
     fn is_down(&self) -> bool {
         self.0.is_down()
