@@ -1,4 +1,4 @@
-"""Runs examples/shop, unchanged, on three secured brokers, and compares what each part holds with what went in."""
+"""Runs examples/shop, unchanged, on a secured cluster, and compares what each part holds with what went in."""
 
 from __future__ import annotations
 
@@ -35,6 +35,8 @@ EXAMPLE: Final = Path(__file__).parents[2] / "examples/shop"
 BIN: Final = Path(sys.executable).parent
 COUNTRIES: Final = ("CZ", "DE", "FR", "JP", "US")
 PATIENCE_S: Final = 300
+PROGRAMS: Final = "programs"
+"""The directory that holds the programs' files, among them the state of Streams and the table."""
 
 
 def database_variables(database: PostgreSql) -> dict[str, str]:
@@ -48,17 +50,18 @@ def database_variables(database: PostgreSql) -> dict[str, str]:
 class Shop:
     """The shop's processes. Each logs in with its own connection file, and one that ends is started again."""
 
-    def __init__(self, folder: Path, stack: ExitStack, *, is_diskless: bool) -> None:
-        self.folder = Path(shutil.copytree(EXAMPLE, folder / "shop"))
+    def __init__(self, folder: Path, stack: ExitStack, *, is_diskless: bool, brokers: int = 3) -> None:
+        self.folder = Path(shutil.copytree(EXAMPLE, folder / PROGRAMS / "shop"))
+        self._logs = folder
         self._database = stack.enter_context(PostgreSql(folder / "postgresql", "--fsync=off"))
         self._variables = database_variables(self._database) | {"CAPTURE_PASSWORD": "one", "LAKE_PASSWORD": "two"}
         self._bucket = f"file://{folder}/bucket"
-        self._settings = {"default.replication.factor": "3", "min.insync.replicas": "2"}
+        self._settings = {"default.replication.factor": str(brokers), "min.insync.replicas": str(min(brokers, 2))}
         self._settings |= dict.fromkeys(("offsets.topic.num.partitions", "transaction.state.log.num.partitions"), "3")
         if is_diskless:
             self._settings |= {"ottla.remote.storage.url": self._bucket, "ottla.topic.storage.default": "diskless"}
         self._data = folder / "cluster"
-        self.cluster = self._configure(LocalCluster(self._data, settings=self._settings))
+        self.cluster = self._configure(LocalCluster(self._data, brokers=brokers, settings=self._settings))
         self.api_port, registry, connect = free_port(), free_port(), free_port()
         self._services = {
             "schema.registry.url": f"http://127.0.0.1:{registry}",
@@ -121,7 +124,7 @@ class Shop:
         self.start("api", "mailer", "reports")
 
     def log(self, name: str) -> str:
-        return (self.folder / f"{name}.log").read_text(errors="replace")
+        return (self._logs / f"{name}.log").read_text(errors="replace")
 
     def logs(self) -> str:
         return "".join(f"\n--- {name}\n{self.log(name)[-1500:]}" for name in self._running)
@@ -130,7 +133,7 @@ class Shop:
         before = {}
         for name in names:
             user, command = self._commands[name]
-            with (self.folder / f"{name}.log").open("ab") as log:
+            with (self._logs / f"{name}.log").open("ab") as log:
                 before[name] = self.log(name).count("listening on")
                 self._running[name] = subprocess.Popen(
                     command.split(), cwd=self.folder, env=self._environment(user), stdout=log, stderr=log
@@ -194,9 +197,16 @@ class Shop:
             select country, sum(amount) from o join c on c.id = customer_id group by 1"""
         stored = "select country, sum(amount) from orders join customers c on c.id = customer_id group by 1"
         unsent = "select count(*) from orders where not exists (select from sent_receipts where order_id = id)"
+        amounts = {str(key): amount for key, (_, amount) in sales.items()}
+        orders = f"""
+            with o as (select after.* from "shop.public.orders" {latest})
+            select id, amount from o where id is not null"""
+        sold = f"with s as (select _key, amount from sales {latest}) select * from s where amount is not null"
         checks: dict[str, tuple[Callable[[], object], object]] = {
             "PostgreSQL": (lambda: dict(self.sql(stored)), revenue),
             "receipts": (lambda: self.sql(unsent), [(0,)]),
+            "captured orders": (lambda: sorted(self._query(orders).items() ^ amounts.items())[:9], []),
+            "sales": (lambda: sorted(self._query(sold).items() ^ amounts.items())[:9], []),
             "the table": (lambda: len(self._table().items() ^ sales.items()), 0),
             "Streams": (lambda: self._query(f"select _key, amount from revenue {latest}"), revenue),
             "SQL": (lambda: self._query(captured), revenue),
@@ -220,6 +230,7 @@ class Traffic:
         self.placed = 0
         self._port, self._seed, self._customers = port, seed, customers
         self._local, self._lock, self._stop = threading.local(), threading.Lock(), threading.Event()
+        self._is_closed = threading.Event()
         for customer in range(customers):
             self._move(customer, COUNTRIES[customer % len(COUNTRIES)])
         self._local.connection.close()
@@ -259,13 +270,19 @@ class Traffic:
             self._move(customer, draw.choice(COUNTRIES))
         self.placed += 1
 
+    def close(self) -> None:
+        """Finish the orders that are in flight, and place no more."""
+        self._is_closed.set()
+
     @contextmanager
-    def placing(self, numbers: range, *, callers: int) -> Iterator[None]:
+    def placing(self, numbers: range, *, callers: int, pause_s: float = 0) -> Iterator[None]:
         """Place these orders while the block runs, and wait for the rest at its end."""
 
         def call(first: int) -> None:
             try:
                 for number in numbers[first::callers]:
+                    if self._is_closed.wait(pause_s):
+                        return
                     self._place(number)
             finally:
                 with suppress(AttributeError):
