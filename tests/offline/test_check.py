@@ -10,6 +10,7 @@ import pytest
 from crc32c import crc32c
 
 from ottla import _native
+from ottla._common.platform import boot_id
 from ottla.offline.check import Summary, check_directory, check_partition
 from ottla.offline.finding import Finding, Severity
 from ottla.offline.segment import BatchAt, Stop, walk
@@ -148,6 +149,15 @@ def test_a_snapshot_with_a_wrong_checksum_is_a_warning(partition: Path) -> None:
     (found,) = findings(partition)
     assert found.severity is Severity.WARNING
     assert "its header has 0xdeadbeef" in found.message
+
+
+def test_a_journal_from_another_boot_is_reported(partition: Path) -> None:
+    (partition.parent / ".journal-1").touch()
+    (partition.parent / ".boot-id").write_text(boot_id())
+    assert findings(partition) == []
+    (partition.parent / ".boot-id").write_text("another")
+    (found,) = findings(partition)
+    assert (found.severity, "only in the journal" in found.message) == (Severity.WARNING, True)
 
 
 def test_a_data_directory_is_checked_partition_by_partition(partition: Path) -> None:

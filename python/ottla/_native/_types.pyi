@@ -24,6 +24,8 @@ class LogDirInfo(TypedDict):
     """Whether the last shutdown was clean, so that no recovery scan was needed."""
     had_failed_logs: bool
     """Whether the last run had logs that failed or could not be opened. They may have lost records."""
+    journal_faults: list[str]
+    """What startup found wrong with the journal. After a power failure, acknowledged records may be missing."""
     tail_bytes: int
     """Bytes that were accepted but not yet written."""
     is_full: bool

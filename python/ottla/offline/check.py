@@ -15,6 +15,7 @@ from ottla.offline.index_files import (
     read_producer_snapshot,
     read_time_index,
 )
+from ottla.offline.journal import UNREPLAYED, has_unreplayed_journal
 from ottla.offline.segment import MAGIC, BatchAt, Stop, base_offset_of, walk
 from ottla.offline.transaction_index import check_transaction_index
 
@@ -59,6 +60,9 @@ def holds_kafka_data(directory: Path) -> bool:
 
 def check_directory(directory: Path, summary: Summary) -> Iterator[Finding]:
     """Check a data directory or a single partition directory. Raise `OSError` if a file cannot be read at all."""
+    data_dir = directory.parent if segments_in(directory) else directory
+    if has_unreplayed_journal(data_dir):
+        yield Finding(Severity.WARNING, data_dir, UNREPLAYED)
     if segments_in(directory):
         yield from check_partition(directory, summary)
         return

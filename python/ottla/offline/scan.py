@@ -6,6 +6,7 @@ import errno
 import os
 import struct
 import time
+import warnings
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from datetime import datetime
 from functools import partial
@@ -26,6 +27,7 @@ from ottla.offline.index_files import (
     read_time_index,
     read_transaction_index,
 )
+from ottla.offline.journal import UNREPLAYED, has_unreplayed_journal
 from ottla.offline.scan_range import Bound, TimeRange, offset_of
 from ottla.offline.segment import OVERHEAD_BYTES, base_offset_of
 
@@ -109,6 +111,8 @@ class Scan:
         if isinstance(self._source, str) and "://" in self._source:
             chunks = self._from_bucket(self._source)
         elif directories := _partition_directories(Path(self._source)):
+            if has_unreplayed_journal(data_dir := next(iter(directories.values())).parent):
+                warnings.warn(f"{data_dir}: {UNREPLAYED}", RuntimeWarning, stacklevel=2)
             chunks = self._from_directories(directories)
         elif isinstance(self._source, Path) or os.sep in self._source:
             raise FileNotFoundError(errno.ENOENT, "no partition directory has this name", str(self._source))

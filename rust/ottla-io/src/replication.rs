@@ -1,10 +1,12 @@
 //! Replica fetchers: one thread and one blocking connection per leader. The threads never take the GIL.
 //!
+//! A fetcher waits for its syncs before it fetches again. So a leader of both synced and unsynced partitions gets two.
+//!
 //! In a broker, the control plane connects, verifies the leader's identity, authenticates, and passes the ready
 //! connection (a `Link`) to the thread. If `delegate_links` was not called, each thread opens plaintext connections
 //! itself. A simulation has no threads, and runs the same code by calling `step`.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, RawFd};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
@@ -37,6 +39,7 @@ struct Inbox {
     followed: Vec<(Arc<Partition>, i32)>,
     /// The connection that the control plane opened for this thread, or the error from connecting.
     link: Option<io::Result<Link>>,
+    awaits_link: bool,
     is_closing: bool,
 }
 
@@ -71,7 +74,8 @@ pub struct ReplicaFetchers {
 
 #[derive(Debug, Default)]
 struct State {
-    leaders: HashMap<i32, Arc<Shared>>,
+    /// The fetchers, by their leader and whether their partitions are synced.
+    leaders: BTreeMap<(i32, bool), Arc<Shared>>,
     threads: Vec<(i32, JoinHandle<()>)>,
     /// The fetchers, if they run without threads.
     stepped: Vec<FetcherThread>,
@@ -116,9 +120,12 @@ impl ReplicaFetchers {
         })
     }
 
-    /// Passes a requested connection, or the error from connecting, to the leader's fetcher.
+    /// Passes a requested connection, or the error from connecting, to a fetcher that waits for one.
     pub fn attach_link(&self, leader_id: i32, link: io::Result<Link>) {
-        if let Some(shared) = lock(&self.state).leaders.get(&leader_id) {
+        let state = lock(&self.state);
+        let mut of_leader = state.leaders.range((leader_id, false)..=(leader_id, true));
+        let waiting = of_leader.find(|(_, shared)| std::mem::take(&mut lock(&shared.inbox).awaits_link));
+        if let Some((_, shared)) = waiting {
             shared.update(|inbox| inbox.link = Some(link));
         }
     }
@@ -126,7 +133,7 @@ impl ReplicaFetchers {
     /// Sets the addresses of the brokers.
     pub fn set_addresses(&self, addresses: HashMap<i32, (String, u16)>) {
         let mut state = lock(&self.state);
-        for (leader_id, shared) in &state.leaders {
+        for ((leader_id, _), shared) in &state.leaders {
             let address = addresses.get(leader_id).cloned();
             if state.addresses.get(leader_id) != address.as_ref() {
                 shared.update(|inbox| inbox.address = address);
@@ -137,11 +144,18 @@ impl ReplicaFetchers {
 
     /// Replicates partitions from a leader, each until its role changes.
     pub fn follow(&self, partitions: Vec<Arc<Partition>>, leader_id: i32, leader_epoch: i32) -> io::Result<()> {
+        let (synced, unsynced) = partitions.into_iter().partition(|partition| partition.follows_synced());
+        self.follow_with((leader_id, true), synced, leader_epoch)?;
+        self.follow_with((leader_id, false), unsynced, leader_epoch)
+    }
+
+    fn follow_with(&self, fetcher: (i32, bool), partitions: Vec<Arc<Partition>>, leader_epoch: i32) -> io::Result<()> {
+        let (leader_id, _) = fetcher;
         let mut state = lock(&self.state);
-        if state.is_closed {
+        if state.is_closed || partitions.is_empty() {
             return Ok(());
         }
-        if !state.leaders.contains_key(&leader_id) {
+        if !state.leaders.contains_key(&fetcher) {
             let shared = Arc::new(Shared {
                 leader_id,
                 inbox: Mutex::new(Inbox {
@@ -160,9 +174,9 @@ impl ReplicaFetchers {
             } else {
                 state.stepped.push(thread);
             }
-            state.leaders.insert(leader_id, shared);
+            state.leaders.insert(fetcher, shared);
         }
-        if let Some(shared) = state.leaders.get(&leader_id) {
+        if let Some(shared) = state.leaders.get(&fetcher) {
             let followed = partitions.into_iter().map(|partition| (partition, leader_epoch));
             shared.update(|inbox| inbox.followed.extend(followed));
         }
@@ -201,7 +215,7 @@ impl ReplicaFetchers {
         let mut state = lock(&self.state);
         state.is_closed = true;
         state.stepped.clear();
-        for (_, shared) in state.leaders.drain() {
+        for shared in std::mem::take(&mut state.leaders).into_values() {
             shared.update(|inbox| inbox.is_closing = true);
         }
         std::mem::take(&mut state.threads)
@@ -363,6 +377,7 @@ impl FetcherThread {
             if due_ms > now_ms {
                 wait = Some(Duration::from_millis(due_ms.abs_diff(now_ms)));
             } else if self.fetcher.remove_unfollowed(now_ms) {
+                lock(&self.shared.inbox).awaits_link = true;
                 lock(&requests.wanted).push((self.shared.leader_id, host.clone(), *port));
                 requests.signal.notify();
                 self.requested.clone_from(&self.address);

@@ -50,6 +50,24 @@ pub struct MirrorConfig {
     pub promoted_epoch: Option<i32>,
 }
 
+/// Which appends the high watermark passes only once they are synced. By default none, as in Kafka: the broker always
+/// sets both values.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct SyncConfig {
+    /// `ottla.sync.enable`: all appends.
+    pub is_enabled: bool,
+    /// `ottla.sync.transactions`, which the broker sets if the transaction state is synced: transactional batches and
+    /// markers.
+    pub covers_transactions: bool,
+}
+
+impl SyncConfig {
+    /// Returns whether any append may need a sync.
+    pub fn covers_any(self) -> bool {
+        self.is_enabled || self.covers_transactions
+    }
+}
+
 /// The log settings of a topic. Defaults are Kafka's.
 #[derive(Clone, PartialEq, Debug)]
 pub struct LogConfig {
@@ -67,6 +85,8 @@ pub struct LogConfig {
     pub flush_messages: i64,
     /// `flush.ms`.
     pub flush_ms: i64,
+    /// The appends that must be synced before they are committed.
+    pub sync: SyncConfig,
     /// `retention.ms`; -1 means no limit.
     pub retention_ms: i64,
     /// `retention.bytes`; -1 means no limit.
@@ -108,6 +128,7 @@ impl Default for LogConfig {
             index_interval_bytes: 4096,
             flush_messages: i64::MAX,
             flush_ms: i64::MAX,
+            sync: SyncConfig::default(),
             retention_ms: 7 * DAY_MS,
             retention_bytes: -1,
             cleanup_policy: CleanupPolicy {
@@ -159,6 +180,8 @@ impl LogConfig {
             "index.interval.bytes" => self.index_interval_bytes = parse(key, value, "a number of bytes")?,
             "flush.messages" => self.flush_messages = parse(key, value, "a number of messages")?,
             "flush.ms" => self.flush_ms = parse(key, value, "milliseconds")?,
+            "ottla.sync.enable" => self.sync.is_enabled = parse(key, value, "true or false")?,
+            "ottla.sync.transactions" => self.sync.covers_transactions = parse(key, value, "true or false")?,
             "retention.ms" => self.retention_ms = parse(key, value, "milliseconds or -1")?,
             "retention.bytes" => self.retention_bytes = parse(key, value, "a number of bytes or -1")?,
             "cleanup.policy" => {

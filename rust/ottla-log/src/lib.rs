@@ -21,6 +21,7 @@ pub mod error;
 pub mod fs;
 pub mod index;
 mod inventory;
+mod journal;
 pub mod lazy_box;
 pub mod locking;
 pub mod log;

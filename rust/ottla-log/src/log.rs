@@ -153,6 +153,8 @@ pub struct Log {
     /// Rolled segments that are not durable yet, with their end offsets. Each is synced once it is fully written.
     to_sync: LazyBox<VecDeque<(Arc<Segment>, i64)>>,
     messages_since_sync: i64,
+    /// The end of the last append that must be synced before it is committed.
+    sync_required_to: i64,
     last_snapshot: Option<i64>,
     /// An epoch has started that is not in the checkpoint file yet. The file is written with the epoch's first append.
     epochs_changed: bool,
@@ -164,8 +166,8 @@ pub struct Log {
     gaps_noted_in: Option<u32>,
     /// The cleaner is swapping segments, so no segment may be removed.
     pub is_swapping: bool,
-    /// The end positions of the appends above the high watermark. While followers lag, the high watermark may stop at
-    /// any of these positions. `None` if there are no followers: the high watermark then equals `visible`.
+    /// The end positions of the appends above the high watermark. While followers or syncs lag, the high watermark may
+    /// stop at any of these positions. `None` if it waits for neither, and so equals `visible`.
     pub ends: Option<VecDeque<LogPosition>>,
 }
 
@@ -194,7 +196,7 @@ impl Log {
             last_timestamp: -1,
             log_start_offset: parts.log_start_offset,
             written_offset: parts.next_offset,
-            synced_offset: io.cell.recovery_point().min(parts.next_offset),
+            synced_offset: io.cell.synced_offset().min(parts.next_offset),
             visible,
             producers: parts.producers,
             epochs: parts.epochs,
@@ -206,6 +208,7 @@ impl Log {
             rollbacks: LazyBox::default(),
             to_sync: LazyBox::default(),
             messages_since_sync: 0,
+            sync_required_to: 0,
             last_snapshot: parts.last_snapshot,
             epochs_changed: false,
             requeues_indexes: false,
@@ -292,11 +295,8 @@ impl Log {
             rolled,
             epochs,
         });
-        self.messages_since_sync += self.next_offset - base_offset;
-        let sync = self.messages_since_sync >= self.config.flush_messages;
-        if sync {
-            self.messages_since_sync = 0;
-        }
+        let is_transactional = batch.producer.is_some_and(|info| info.is_transactional);
+        let sync = self.sync_for_append(self.next_offset - base_offset, is_transactional);
         let wake_writer = self.queue.submit_and_wake_later(self.job(Work::Append {
             segment: Arc::clone(&self.active.segment),
             position,

@@ -3,6 +3,7 @@
 //! Appends are queued as jobs and reported as completions. Only the directory's writer writes to its logs, so a stalled
 //! or failing disk blocks only the partitions on it. Simulations have no writer thread and call `step_writer` instead.
 
+mod journaling;
 mod moves;
 
 use std::path::{Path, PathBuf};
@@ -76,6 +77,7 @@ pub struct LogDir {
     meta: LogDirMeta,
     last_shutdown: LastShutdown,
     had_failed_logs: bool,
+    journal_faults: Vec<String>,
     /// Detects that the disk was unmounted or swapped. All file access goes through it.
     pub anchor: Arc<AnchoredFs>,
     /// The file system and the caches that all segments share.
@@ -203,9 +205,12 @@ impl LogDir {
         state.unopened.clone_from(&state.found);
         let is_empty = state.found.is_empty();
         *lock(&inventory.state) = state;
+        journaling::discard_if_superseded(&queue, path)?;
         let (last_shutdown, had_failed_logs) = inventory.take_last_shutdown()?;
         inventory.read_checkpoints(&|warning| queue.warn(warning));
+        let journal_faults = journaling::replay(&queue, path, options.threads)?;
         let dir = Arc::new(Self {
+            journal_faults,
             path: path.clone(),
             meta,
             last_shutdown,
@@ -247,7 +252,9 @@ impl LogDir {
             ])
         });
         threads.extend(handles.map_err(started)?);
-        Ok(())
+        self.queue
+            .start_sync_threads()
+            .map_err(Error::storage("starting a thread"))
     }
 
     /// Returns whether the last shutdown was clean, so that no log needs a scan.
@@ -378,7 +385,7 @@ impl LogDir {
     pub fn close(&self) -> Result<()> {
         self.readers.stop();
         self.queue.stop();
-        for thread in lock(&self.threads).drain(..) {
+        for thread in lock(&self.threads).drain(..).chain(self.queue.stop_sync_threads()) {
             if thread.join().is_err() {
                 self.queue.warn("a thread of the log directory panicked");
             }
@@ -407,6 +414,8 @@ impl LogDir {
         }
         self.write_checkpoints()?;
         if all_closed {
+            let closed = self.queue.journal.close();
+            closed.map_err(Error::storage("removing the journal"))?;
             fs.replace(&self.path.join(CLEAN_SHUTDOWN_FILE), CLEAN_SHUTDOWN, true)
                 .map_err(Error::storage("writing the clean-shutdown marker"))?;
         }
@@ -445,6 +454,7 @@ impl LogDir {
 
     /// Unregisters a partition and renames its directory. Returns `None` if the directory was never created.
     fn move_away(&self, topic_partition: &TopicPartition, suffix: &str) -> Result<Option<PathBuf>> {
+        self.release_from_journal(topic_partition, suffix == DELETED_SUFFIX)?;
         let number = {
             let mut state = lock(&self.inventory.state);
             state.cells.remove(topic_partition);
@@ -525,7 +535,7 @@ impl LogDir {
         is_gone
     }
 
-    /// Blocks until all queued jobs of this log are done. Without a writer thread, runs them on the calling thread.
+    /// Blocks until this log's queued jobs and their syncs are done. Without threads, runs them on the calling thread.
     pub fn wait_written(&self, log: &Arc<LogIo>) {
         let gate = Arc::new(Gate::default());
         self.queue.submit(Job {
@@ -546,8 +556,8 @@ impl Drop for LogDir {
         self.readers.stop();
         self.queue.stop();
         let own_id = std::thread::current().id();
-        for thread in lock(&self.threads).drain(..) {
-            // The writer thread itself may drop the last reference, inside the `set_completion_handler` callback.
+        for thread in lock(&self.threads).drain(..).chain(self.queue.stop_sync_threads()) {
+            // One of these threads may drop the last reference, inside the `set_completion_handler` callback.
             if thread.thread().id() != own_id {
                 // A panic of the thread was already printed, so there is nothing to report.
                 let _ = thread.join();

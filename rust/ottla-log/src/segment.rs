@@ -7,13 +7,14 @@
 use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock};
 
 use ottla_record::batch::BatchHeader;
 
 use crate::cache::{Cache, Evict, Part, Slot};
 use crate::fs::{LogFile, LogFs, OpenMode};
 use crate::index::{IndexEntries, IndexEntry};
+use crate::locking::lock_partition;
 use crate::offset_index::OffsetEntry;
 use crate::time_index::TimeEntry;
 use crate::txn_index::AbortedTxnRow;
@@ -64,6 +65,8 @@ pub struct Segment {
     /// Whether the cleaner has replaced this segment. Files with this segment's names may then belong to the new
     /// segment.
     is_retired: AtomicBool,
+    /// Held during a sync of the log file. True once one has failed.
+    has_sync_failed: Mutex<bool>,
 }
 
 fn suffix_bit(suffix: &str) -> u8 {
@@ -103,6 +106,7 @@ impl Segment {
             max_timestamp: OnceLock::new(),
             swap_names: AtomicU8::new(0),
             is_retired: AtomicBool::new(false),
+            has_sync_failed: Mutex::new(false),
         })
     }
 
@@ -186,6 +190,26 @@ impl Segment {
             files.open.admit(Arc::downgrade(self), Part::Log, 1);
         }
         Ok(file)
+    }
+
+    /// Syncs the log file. If retention has removed it, makes the removal durable instead.
+    ///
+    /// The kernel reports a failed write-back to only one caller. So syncs take turns, and all after a failure fail.
+    pub(crate) fn sync(self: &Arc<Self>, files: &Files) -> io::Result<()> {
+        let file = match self.file(files, false) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                return match files.fs.sync_dir(&self.dir) {
+                    Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+                    synced => synced,
+                };
+            }
+            opened => opened?,
+        };
+        let mut has_failed = lock_partition(&self.has_sync_failed);
+        if *has_failed {
+            return Err(io::Error::other("an earlier sync of the segment failed"));
+        }
+        file.sync_data().inspect_err(|_| *has_failed = true)
     }
 
     /// Returns the log file, if it is open.

@@ -88,6 +88,11 @@ impl SimFs {
         self.state().crash_at = Some(changes);
     }
 
+    /// Returns the argument of `crash_after`, unless the host has restarted since.
+    pub fn scheduled_crash(&self) -> Option<u64> {
+        self.state().crash_at
+    }
+
     /// Returns whether the simulated host has crashed.
     pub fn is_down(&self) -> bool {
         self.state().is_down

@@ -1,17 +1,19 @@
 //! The write queue of a log directory, whose single writer runs jobs and reports completions.
 //!
-//! The jobs of one log run in queue order. Consecutive appends are coalesced into one `pwritev` and, if requested, one
-//! sync. After a failure, every queued job of that log's generation is dropped, so nothing is ever written after a gap.
+//! The jobs of one log run in queue order. Consecutive appends are coalesced into one `pwritev`, and other threads
+//! sync them (`syncs`). After a failure, every queued job of that log's generation is dropped, so nothing is ever written after a gap.
 //! The log starts a new generation once it has rolled back the lost appends.
 
 mod background_jobs;
 mod job;
 mod queue;
+mod sync_state;
+mod syncs;
 
 use std::io::{self, IoSlice};
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Condvar, Mutex, OnceLock};
+use std::sync::{Arc, Condvar, Mutex, OnceLock, Weak};
 
 use background_jobs::BackgroundJobs;
 pub use job::LogIo;
@@ -19,6 +21,10 @@ pub(crate) use job::{BackgroundJob, Gate, Job, Work};
 use job::{IoState, run_length};
 use queue::Queue;
 pub use queue::WakeWriter;
+pub(crate) use sync_state::SyncKind;
+use sync_state::Tail;
+use syncs::Lane;
+pub(crate) use syncs::map_concurrently;
 
 use crate::cache::lock;
 use crate::completion::{Completion, Outcome};
@@ -26,6 +32,8 @@ use crate::descriptor_retry::is_out_of_files;
 use crate::fs::OpenMode;
 use crate::index::IndexEntry;
 use crate::inventory::Inventory;
+use crate::journal::Journal;
+use crate::log::GAPS_FILE;
 use crate::reserve_file::RESERVE_FILE_BYTES;
 use crate::segment::{Files, Segment, overwrite, remove_if_there};
 use crate::temp_files;
@@ -53,11 +61,17 @@ pub struct WriteQueue {
     /// Whether the reserve file is missing for lack of disk space. It is created again once there is enough space.
     pub(crate) lacks_reserve_file: AtomicBool,
     waker: Arc<dyn Fn() + Send + Sync>,
-    /// If set, the writer calls this instead of the waker after running the queued jobs. The writer holds no lock at
+    /// If set, a thread calls this instead of the waker after running the queued jobs or syncs. It holds no lock at
     /// that point, so the handler may process the completions directly.
     pub(crate) completion_handler: OnceLock<Box<dyn Fn() + Send + Sync>>,
     queue: Mutex<Queue>,
     queued: Condvar,
+    pub(crate) journal: Journal,
+    journal_lane: Lane,
+    segment_lane: Lane,
+    is_checkpoint_queued: AtomicBool,
+    /// For the sync threads that start later.
+    this: Weak<Self>,
     background_jobs: Mutex<BackgroundJobs>,
     background_jobs_changed: Condvar,
     completions: Mutex<Vec<Completion>>,
@@ -88,7 +102,12 @@ impl WriteQueue {
         reserved_bytes: u64,
         waker: Arc<dyn Fn() + Send + Sync>,
     ) -> Arc<Self> {
-        Arc::new(Self {
+        Arc::new_cyclic(|this| Self {
+            journal: Journal::new(Arc::clone(&files), Arc::clone(&inventory), dir.clone(), reserved_bytes),
+            journal_lane: Lane::default(),
+            segment_lane: Lane::default(),
+            is_checkpoint_queued: AtomicBool::new(false),
+            this: Weak::clone(this),
             files,
             inventory,
             dir,
@@ -131,13 +150,16 @@ impl WriteQueue {
         std::mem::take(&mut *lock(&self.completions))
     }
 
-    /// Runs the queued jobs. Returns `false` if there were none.
+    /// Runs the queued syncs, then the queued jobs. Returns `false` if there were none.
+    ///
+    /// The syncs that these jobs request wait for the next step, so that a simulation sees the state in between.
     pub(crate) fn step(&self) -> bool {
         if self.is_full() {
             self.probe();
         }
+        let has_synced = self.step_syncs();
         let mut jobs = std::mem::take(&mut lock(&self.queue).jobs);
-        let any = !jobs.is_empty();
+        let any = has_synced || !jobs.is_empty();
         self.run(&mut jobs);
         any
     }
@@ -187,12 +209,12 @@ impl WriteQueue {
             self.run_log(&log, of_log, &mut batch);
             rest = others;
         }
-        if !batch.to_sync.is_empty() {
-            self.post(&mut batch);
-        }
-        for (log, generation) in std::mem::take(&mut batch.to_sync) {
-            self.sync_log(&log, generation, &mut batch);
-        }
+        self.finish(batch);
+    }
+
+    /// Queues the batch's syncs, publishes its completions and opens its gates. The caller must hold no lock.
+    fn finish(&self, mut batch: Batch) {
+        self.queue_syncs(&mut batch);
         let has_notifications = self.publish_completions(&mut batch);
         for gate in batch.gates {
             gate.open();
@@ -212,7 +234,9 @@ impl WriteQueue {
             let dropped = state.failed.is_some_and(|failed| generation <= failed);
             let result = match &jobs[number].work {
                 Work::Barrier(gate) => {
-                    batch.gates.push(Arc::clone(gate));
+                    if !state.sync.open_when_synced(gate) {
+                        batch.gates.push(Arc::clone(gate));
+                    }
                     Ok(())
                 }
                 Work::Append { bytes, .. } if dropped => {
@@ -239,6 +263,10 @@ impl WriteQueue {
                     closing,
                 } => self.write_index(segment, suffix, *position, bytes, *closing),
                 Work::Overwrite { path, content } => {
+                    if path.ends_with(GAPS_FILE) {
+                        // Without this name, recovery would take the next batch for a torn write.
+                        state.on_new_name();
+                    }
                     if let Err(error) = overwrite(&*self.files.fs, path, content) {
                         self.warn(&format!("{} was not written: {error}", path.display()));
                     }
@@ -256,8 +284,8 @@ impl WriteQueue {
                         named
                     }
                 }
-                Work::Sync => {
-                    batch.sync(log, generation);
+                Work::Sync(kind) => {
+                    batch.request_sync(log, &mut state, *kind, generation);
                     Ok(())
                 }
             };
@@ -271,7 +299,7 @@ impl WriteQueue {
     /// Writes contiguous appends to one segment.
     fn append(&self, log: &Arc<LogIo>, state: &mut IoState, jobs: &[Job], batch: &mut Batch) -> io::Result<()> {
         let mut slices = Vec::with_capacity(jobs.len());
-        let (mut start, mut written_offset, mut sync) = (None, 0, false);
+        let (mut start, mut written_offset, mut sync) = (None, 0, None);
         let (mut size_bytes, generation) = (0, jobs[0].generation);
         for job in jobs {
             if let Work::Append {
@@ -286,7 +314,7 @@ impl WriteQueue {
                 slices.push(IoSlice::new(bytes));
                 size_bytes += bytes.len();
                 written_offset = *next_offset;
-                sync |= *wanted;
+                sync = sync.max(*wanted);
             }
         }
         self.tail_bytes.fetch_sub(size_bytes as u64, Ordering::Relaxed);
@@ -307,7 +335,14 @@ impl WriteQueue {
         if !state.unsynced.iter().any(|known| Arc::ptr_eq(known, segment)) {
             state.unsynced.push(Arc::clone(segment));
         }
-        state.new_names |= position == 0;
+        if position == 0 {
+            state.on_new_name();
+        }
+        if sync == Some(SyncKind::Shared) {
+            state.sync.copy_write(segment, position, &slices);
+        } else {
+            state.sync.tail = Tail::InSegments;
+        }
         state.written_offset = written_offset;
         batch.completions.push(Completion {
             partition: log.partition,
@@ -316,8 +351,8 @@ impl WriteQueue {
                 generation,
             },
         });
-        if sync {
-            batch.sync(log, generation);
+        if let Some(kind) = sync {
+            batch.request_sync(log, state, kind, generation);
         }
         batch.written_bytes += size_bytes;
         if batch.written_bytes > COMPLETION_INTERVAL_BYTES {
@@ -375,63 +410,6 @@ impl WriteQueue {
         result
     }
 
-    fn sync_log(&self, log: &Arc<LogIo>, generation: u32, batch: &mut Batch) {
-        let mut state = lock(&log.state);
-        if state.failed.is_some_and(|failed| generation <= failed) {
-            return;
-        }
-        let result = (|| {
-            for segment in &state.unsynced {
-                match segment.file(&self.files, false) {
-                    Ok(file) => file.sync_data()?,
-                    // Retention removed the segment, so there is nothing to sync.
-                    Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-                    Err(error) => return Err(error),
-                }
-            }
-            if let (true, Some(segment)) = (state.new_names, state.unsynced.last()) {
-                if let Some(dir) = segment.path("log").parent() {
-                    self.files.fs.sync_dir(dir)?;
-                }
-                self.files.fs.sync_dir(&self.dir)?;
-            }
-            Ok::<_, io::Error>(())
-        })();
-        match result {
-            Ok(()) => {
-                state.unsynced.clear();
-                state.new_names = false;
-                // The recovery point must not pass a rolled segment until that segment's indexes are durable too.
-                if log.cell.rolls_outstanding.load(Ordering::Acquire) == 0 {
-                    log.cell.advance_recovery_point(state.written_offset);
-                }
-                batch.completions.push(Completion {
-                    partition: log.partition,
-                    outcome: Outcome::Synced {
-                        next_offset: state.written_offset,
-                        generation,
-                    },
-                });
-            }
-            Err(error) => {
-                // After a failed sync the state on disk is unknown, and a retry would succeed without writing the data
-                // (fsync(2), "errors are reported once"). So never retry: always recover the log.
-                drop(state);
-                self.on_sync_failed(log, generation, &error, batch);
-            }
-        }
-    }
-
-    /// Handles a failed sync. Publishes the failure first, because further disk access may hang. Then records the
-    /// failure on disk, in case the broker restarts before the partition has handled it.
-    fn on_sync_failed(&self, log: &LogIo, generation: u32, error: &io::Error, batch: &mut Batch) {
-        log.cell.has_sync_failed.store(true, Ordering::Release);
-        lock(&log.state).failed = Some(generation);
-        batch.completions.push(failure(log, generation, false, error));
-        self.post(batch);
-        let _ = self.inventory.note();
-    }
-
     fn fail(&self, log: &Arc<LogIo>, state: &mut IoState, generation: u32, error: &io::Error, batch: &mut Batch) {
         if is_no_space(error) {
             if !self.full.swap(true, Ordering::Relaxed) {
@@ -446,12 +424,15 @@ impl WriteQueue {
         }
         // If no file descriptor was available, nothing was written. Treat that as transient, like a full disk.
         let no_space = is_no_space(error) || is_out_of_files(error);
-        state.failed = Some(generation);
+        state.failed = state.failed.max(Some(generation));
+        // The journal cannot record that a partial append was truncated.
+        state.sync.tail = Tail::InSegments;
         batch.completions.push(failure(log, generation, no_space, error));
     }
 
-    /// Publishes the completions collected in `batch` and calls the waker.
+    /// Queues the syncs collected in `batch`, publishes its completions and calls the waker.
     fn post(&self, batch: &mut Batch) {
+        self.queue_syncs(batch);
         if self.publish_completions(batch) {
             self.wake_owner();
         }
@@ -541,16 +522,24 @@ fn failure(log: &LogIo, generation: u32, no_space: bool, error: &io::Error) -> C
 #[derive(Default)]
 struct Batch {
     completions: Vec<Completion>,
-    to_sync: Vec<(Arc<LogIo>, u32)>,
+    for_journal: Vec<Arc<LogIo>>,
+    for_segments: Vec<Arc<LogIo>>,
     gates: Vec<Arc<Gate>>,
     written_bytes: usize,
 }
 
 impl Batch {
-    fn sync(&mut self, log: &Arc<LogIo>, generation: u32) {
-        match self.to_sync.last_mut() {
-            Some(last) if Arc::ptr_eq(&last.0, log) => last.1 = generation,
-            _ => self.to_sync.push((Arc::clone(log), generation)),
+    fn request_sync(&mut self, log: &Arc<LogIo>, state: &mut IoState, kind: SyncKind, generation: u32) {
+        if state.sync.request(kind, generation) {
+            self.queue_sync(log, state);
+        }
+    }
+
+    fn queue_sync(&mut self, log: &Arc<LogIo>, state: &IoState) {
+        if state.sync.fits_journal() {
+            self.for_journal.push(Arc::clone(log));
+        } else {
+            self.for_segments.push(Arc::clone(log));
         }
     }
 }

@@ -138,7 +138,7 @@ enum Status {
 }
 
 impl State {
-    /// Advances the high watermark to the offset that all in-sync replicas have. It never decreases on the leader.
+    /// Advances the high watermark to the offset that all in-sync replicas vouch for. It never decreases on the leader.
     fn advance_high_watermark(&mut self) {
         let Some(offset) = self.replicated_offset().filter(|_| self.status != Status::Truncating) else {
             return;
@@ -532,7 +532,11 @@ impl Partition {
     pub fn configure(&self, config: LogConfig) {
         let mut state = lock(&self.state);
         let synced_before_visible = state.log.config.flush_messages <= 1;
+        let synced_before = state.log.config.sync;
         state.log.config = Arc::new(config);
+        if state.log.config.sync != synced_before && state.status == Status::Online {
+            state.log.sync_inherited();
+        }
         self.configure_remote(&mut state);
         if synced_before_visible != (state.log.config.flush_messages <= 1) {
             // Without this sync, records appended under the old setting could wait forever to become visible.

@@ -454,6 +454,7 @@ impl DataPlane {
             description.set_item("cluster_id", &dir.meta().cluster_id)?;
             description.set_item("was_clean", was_clean)?;
             description.set_item("had_failed_logs", dir.had_failed_logs())?;
+            description.set_item("journal_faults", dir.journal_faults())?;
             description.set_item("tail_bytes", dir.tail_bytes())?;
             description.set_item("is_full", dir.is_full())?;
             let found: Vec<_> = dir

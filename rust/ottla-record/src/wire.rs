@@ -140,6 +140,7 @@ impl<'a> Reader<'a> {
     read_number!(i8, i8, "A signed byte.");
     read_number!(i16, i16, "Two bytes, big endian.");
     read_number!(i32, i32, "Four bytes, big endian.");
+    read_number!(u32, u32, "Four bytes, big endian, without a sign.");
     read_number!(i64, i64, "Eight bytes, big endian.");
 
     /// Reads an unsigned variable-length integer of at most 32 bits.
@@ -370,6 +371,7 @@ impl Writer {
     write_number!(i8, i8, "A signed byte.");
     write_number!(i16, i16, "Two bytes, big endian.");
     write_number!(i32, i32, "Four bytes, big endian.");
+    write_number!(u32, u32, "Four bytes, big endian, without a sign.");
     write_number!(i64, i64, "Eight bytes, big endian.");
 
     /// Overwrites four bytes at `position`, which must have been written.

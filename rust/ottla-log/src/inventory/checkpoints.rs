@@ -20,6 +20,8 @@ const NAMES: [&str; 4] = [RECOVERY_POINT, LOG_START_OFFSET, HIGH_WATERMARK, CLEA
 pub struct CheckpointCell {
     /// The offset below which the log is durable; -1 until it is read from a checkpoint or the log is opened.
     recovery_point: AtomicI64,
+    /// The offset below which the records are durable, in the segments or the journal.
+    synced_offset: AtomicI64,
     /// The value for `log-start-offset-checkpoint`.
     pub log_start_offset: AtomicI64,
     /// The value for `replication-offset-checkpoint`.
@@ -39,6 +41,7 @@ impl Default for CheckpointCell {
     fn default() -> Self {
         Self {
             recovery_point: AtomicI64::new(-1),
+            synced_offset: AtomicI64::new(0),
             log_start_offset: AtomicI64::new(0),
             high_watermark: AtomicI64::new(0),
             clean_offset: AtomicI64::new(-1),
@@ -63,6 +66,17 @@ impl CheckpointCell {
     /// Sets the recovery point, which may move it back.
     pub fn set_recovery_point(&self, offset: i64) {
         self.recovery_point.store(offset, Ordering::Release);
+        self.synced_offset.fetch_min(offset, Ordering::AcqRel);
+    }
+
+    /// Returns the offset below which the records are durable. It is at least the recovery point.
+    pub fn synced_offset(&self) -> i64 {
+        self.synced_offset.load(Ordering::Acquire).max(self.recovery_point())
+    }
+
+    /// Records that the records below `offset` are durable.
+    pub fn advance_synced_offset(&self, offset: i64) {
+        self.synced_offset.fetch_max(offset, Ordering::AcqRel);
     }
 
     /// Moves the recovery point forward, unless a sync has failed.

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 
 use super::{Log, LogParts, LogPosition};
 use crate::segment::Segment;
-use crate::writer::{BackgroundJob, LogIo, Work};
+use crate::writer::{BackgroundJob, LogIo, SyncKind, Work};
 
 /// Number of past rollbacks to remember, because callers may still query whether their appends survived.
 const ROLLBACKS_MAX: usize = 16;
@@ -16,6 +16,56 @@ impl Log {
     /// Returns whether records must be synced before readers may see them.
     fn sync_before_visible(&self) -> bool {
         self.config.flush_messages <= 1
+    }
+
+    /// Returns the sync that the latest append needs, which has `count` records.
+    pub(super) fn sync_for_append(&mut self, count: i64, is_transactional: bool) -> Option<SyncKind> {
+        let sync = self.config.sync;
+        let is_required = sync.is_enabled || (sync.covers_transactions && is_transactional);
+        if is_required {
+            self.hold_until_synced();
+        }
+        self.messages_since_sync += count;
+        if self.messages_since_sync >= self.config.flush_messages {
+            self.messages_since_sync = 0;
+            return Some(SyncKind::Flush);
+        }
+        is_required.then_some(SyncKind::Shared)
+    }
+
+    /// Keeps the records appended so far from being committed before they are synced.
+    fn hold_until_synced(&mut self) {
+        self.sync_required_to = self.next_offset;
+        self.track_ends();
+    }
+
+    /// Starts tracking batch end positions, because the high watermark can be below the log end.
+    pub fn track_ends(&mut self) {
+        let visible = self.visible;
+        self.ends.get_or_insert_with(|| [visible].into());
+    }
+
+    /// Syncs the records that did not arrive under the current settings, if those may require it: the records of a
+    /// recovered log, and those from before a change of the settings.
+    pub fn sync_inherited(&mut self) {
+        if self.config.sync.covers_any() && self.synced_offset < self.next_offset {
+            self.hold_until_synced();
+            self.submit(Work::Sync(SyncKind::Shared));
+        }
+    }
+
+    /// Returns whether records wait for a sync before they may be committed.
+    pub fn awaits_sync(&self) -> bool {
+        self.synced_offset < self.sync_required_to
+    }
+
+    /// Returns the offset up to which this replica vouches for its records: they are written, and synced if required.
+    pub fn committable_offset(&self) -> i64 {
+        if self.awaits_sync() {
+            self.synced_offset.min(self.visible.offset)
+        } else {
+            self.visible.offset
+        }
     }
 
     /// Handles a write completion of the current generation. Returns whether more records became visible.
@@ -104,13 +154,9 @@ impl Log {
     }
 
     /// Applies the writer's progress in the current generation without waiting for its completions.
-    pub fn on_progress(&mut self, written_offset: i64, is_synced: bool) {
-        let written_offset = written_offset.min(self.next_offset);
-        if is_synced {
-            self.on_synced(written_offset);
-        } else {
-            self.on_written(written_offset);
-        }
+    pub fn on_progress(&mut self, written_offset: i64, synced_offset: i64) {
+        self.synced_offset = self.synced_offset.max(synced_offset.min(self.next_offset));
+        self.on_written(written_offset.min(self.next_offset));
     }
 
     /// Rolls back the unwritten appends and starts a new generation, after a write failed for lack of space.
@@ -151,8 +197,11 @@ impl Log {
         self.epochs_changed = true;
         // A sync requested for the remaining records may have been dropped, and a caller may be waiting for it.
         self.messages_since_sync = self.written_offset - self.synced_offset;
+        self.sync_required_to = self.sync_required_to.min(self.next_offset);
         if self.messages_since_sync >= self.config.flush_messages {
             self.request_sync();
+        } else if self.awaits_sync() {
+            self.submit(Work::Sync(SyncKind::Shared));
         }
     }
 
@@ -207,10 +256,10 @@ impl Log {
         *self = fresh;
     }
 
-    /// Queues a sync of everything appended so far.
+    /// Queues a sync of the segments, for everything appended so far.
     pub fn request_sync(&mut self) {
         self.messages_since_sync = 0;
-        self.submit(Work::Sync);
+        self.submit(Work::Sync(SyncKind::Flush));
     }
 
     /// Registers the data that is written but not durable when a log is opened, so that it gets synced. Closed segments

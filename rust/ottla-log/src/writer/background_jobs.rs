@@ -6,12 +6,13 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use super::{BackgroundJob, Batch, WriteQueue, is_no_space};
+use super::{BackgroundJob, WriteQueue, is_no_space};
 use crate::cache::lock;
 use crate::descriptor_retry::is_out_of_files;
 use crate::epoch_cache;
 use crate::fs::OpenMode;
 use crate::index::IndexEntry;
+use crate::journal::Checkpointer;
 use crate::offset_index::OffsetEntry;
 use crate::reserve_file;
 use crate::segment::Segment;
@@ -92,7 +93,6 @@ impl WriteQueue {
                 segment,
                 next_offset,
             } => {
-                let generation = log.generation.load(Ordering::Relaxed);
                 match self.sync_segment(&segment) {
                     Ok(()) => log.on_roll_synced(&segment, next_offset),
                     // The whole partition was removed, so there is nothing to sync.
@@ -106,11 +106,20 @@ impl WriteQueue {
                         return false;
                     }
                     Err(error) => {
-                        self.on_sync_failed(&log, generation, &error, &mut Batch::default());
+                        self.on_sync_failed(&log, &error);
                         // Reopening the log queues the sync again.
                         log.cell.rolls_outstanding.fetch_sub(1, Ordering::AcqRel);
                     }
                 }
+            }
+            BackgroundJob::CheckpointJournal => {
+                if let Err(error) = self.journal.checkpoint(self) {
+                    self.warn(&format!(
+                        "the journal of {} was not emptied: {error}",
+                        self.dir.display()
+                    ));
+                }
+                self.is_checkpoint_queued.store(false, Ordering::Release);
             }
             BackgroundJob::RemoveFiles(paths) => paths.iter().for_each(|path| self.remove(path)),
             BackgroundJob::RemoveDir(path) => match self.files.fs.remove_dir_all(&path) {
@@ -143,12 +152,7 @@ impl WriteQueue {
 
     /// Syncs a segment's log file and auxiliary files, because startup scans nothing below the recovery point.
     pub fn sync_segment(&self, segment: &Arc<Segment>) -> io::Result<()> {
-        match segment.file(&self.files, false) {
-            Ok(file) => file.sync_data()?,
-            // Retention has removed the file. The directory sync below makes the removal durable.
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            Err(error) => return Err(error),
-        }
+        segment.sync(&self.files)?;
         self.sync_indexes(segment)
     }
 

@@ -7,6 +7,7 @@ use std::sync::{Arc, Condvar, Mutex};
 use bytes::Bytes;
 use ottla_record::types::TopicPartition;
 
+use super::sync_state::{SyncKind, SyncState, Tail};
 use crate::anchored_fs::AnchoredFs;
 use crate::cache::lock;
 use crate::completion::PartitionId;
@@ -29,14 +30,27 @@ pub struct LogIo {
 pub(super) struct IoState {
     /// The newest generation in which a job failed. Jobs of that generation and of older ones are dropped.
     pub(crate) failed: Option<u32>,
-    /// Segments written since the last sync.
+    /// Segments that were written since they were last synced. The journal may have a copy of those bytes.
     pub(crate) unsynced: Vec<Arc<Segment>>,
     /// A file was created since the last sync.
     pub(crate) new_names: bool,
+    /// Whether the log's directory and its `partition.metadata` are known to be durable.
+    pub(crate) has_durable_identity: bool,
     pub(crate) written_offset: i64,
+    /// The offset that the last sync has reached; 0 before the first.
+    pub(crate) synced_offset: i64,
+    pub(crate) sync: SyncState,
     /// Whether a truncation of the log has started. The offsets in syncs that were queued earlier may then refer to
     /// different records.
     is_truncated: bool,
+}
+
+impl IoState {
+    /// Records that a file was created. The journal cannot make its name durable.
+    pub(super) fn on_new_name(&mut self) {
+        self.new_names = true;
+        self.sync.tail = Tail::InSegments;
+    }
 }
 
 impl LogIo {
@@ -81,12 +95,11 @@ impl LogIo {
         lock(&self.state).is_truncated = true;
     }
 
-    /// Returns the offset up to which the log is written and whether all of that is synced, or `None` if a job of
-    /// `generation` has failed.
-    pub fn progress(&self, generation: u32) -> Option<(i64, bool)> {
+    /// Returns the offsets up to which the log is written and synced, or `None` if a job of `generation` has failed.
+    pub fn progress(&self, generation: u32) -> Option<(i64, i64)> {
         let state = lock(&self.state);
         let is_alive = state.failed.is_none_or(|failed| generation > failed);
-        is_alive.then_some((state.written_offset, state.unsynced.is_empty()))
+        is_alive.then_some((state.written_offset, state.synced_offset))
     }
 
     /// Returns the newest generation that failed, if any.
@@ -104,7 +117,7 @@ pub(crate) enum Work {
         position: u32,
         bytes: Bytes,
         next_offset: i64,
-        sync: bool,
+        sync: Option<SyncKind>,
     },
     /// Write index entries at a position. `closing` marks the segment's final entries.
     Index {
@@ -127,8 +140,8 @@ pub(crate) enum Work {
     /// `Inventory::claim`.
     Settle(TopicPartition, Arc<Segment>),
     /// Sync everything written so far.
-    Sync,
-    /// Release the thread that waits on this latch, once all earlier jobs are done.
+    Sync(SyncKind),
+    /// Release the thread that waits on this latch, once the log's earlier jobs and their syncs are done.
     Barrier(Arc<Gate>),
 }
 
@@ -148,6 +161,8 @@ pub(crate) enum BackgroundJob {
         segment: Arc<Segment>,
         next_offset: i64,
     },
+    /// Retire a generation of the journal.
+    CheckpointJournal,
     /// Remove files in this order, ignoring missing ones.
     RemoveFiles(Vec<PathBuf>),
     /// Remove a directory recursively.

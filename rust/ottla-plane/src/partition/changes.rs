@@ -47,6 +47,7 @@ struct Summary {
     last_stable_offset: i64,
     high_watermark: i64,
     visible_offset: i64,
+    committable_offset: i64,
     log_end_offset: i64,
     /// The epoch that a follower reports. A manifest can supply it for an empty log.
     last_epoch: Option<i32>,
@@ -75,6 +76,7 @@ impl Summary {
             last_stable_offset: state.last_stable_offset(),
             high_watermark: state.high_watermark.offset,
             visible_offset: log.visible.offset,
+            committable_offset: log.committable_offset(),
             log_end_offset: log.next_offset,
             last_epoch: log.epochs.epoch_of(log.visible.offset - 1),
             stored_offset: state.stored_offset(),

@@ -17,7 +17,7 @@ use super::{EpochEndOffset, Partition, State, Status};
 /// The position from which a follower fetches next.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct FollowerPosition {
-    /// All records before this offset are in this broker's files.
+    /// All records before this offset are in this broker's files, and synced if the topic requires it.
     pub fetch_offset: i64,
     /// Epoch of the last record; -1 for none.
     pub last_fetched_epoch: i32,
@@ -53,15 +53,15 @@ impl Partition {
         Ok(())
     }
 
-    /// Returns the position to fetch from the leader of `leader_epoch`. Returns `None` while appends are unwritten (see
-    /// `wait_written`), because only written records count as replicated. Non-blocking.
+    /// Returns the position to fetch from the leader of `leader_epoch`. Returns `None` while appends are unwritten or
+    /// wait for a sync (see `wait_committable`), because the leader counts the position as replicated. Non-blocking.
     ///
     /// # Errors
     /// `FencedLeaderEpoch` if this broker no longer follows in that epoch, `LogOffline`, `LogClosed`.
     pub fn follower_position(&self, leader_epoch: i32) -> Result<Option<FollowerPosition>> {
         let state = lock(&self.state);
         self.check_follower(&state, leader_epoch)?;
-        let fetch_offset = state.log.visible.offset;
+        let fetch_offset = state.log.committable_offset();
         let last_fetched_epoch = state.log.epochs.epoch_of(fetch_offset - 1).unwrap_or(-1);
         let position = FollowerPosition {
             fetch_offset,
@@ -73,7 +73,7 @@ impl Partition {
     }
 
     /// Appends, unchanged, the leader's batches that were fetched from `fetch_offset`. They count as replicated once
-    /// `wait_written` has returned. Non-blocking.
+    /// `wait_committable` has returned. Non-blocking.
     ///
     /// # Errors
     /// `CorruptBatch`, `FencedLeaderEpoch`, `AppendsDiscarded` (the log no longer ends at `fetch_offset`),
@@ -152,10 +152,16 @@ impl Partition {
         Ok(incoming)
     }
 
-    /// Waits until all appends to this log, and earlier appends to other logs in its directory, are written. Blocking.
-    pub fn wait_written(&self) {
-        let io = Arc::clone(&lock(&self.state).log.io);
-        self.dir.wait_written(&io);
+    /// Waits until all appends to this log are written, and synced if the topic requires it, or have failed. Blocking.
+    pub fn wait_committable(&self) {
+        self.catch_up_with_writer();
+        let state = lock(&self.state);
+        if state.log.committable_offset() < state.log.next_offset {
+            let io = Arc::clone(&state.log.io);
+            drop(state);
+            self.dir.wait_written(&io);
+            self.catch_up_with_writer();
+        }
     }
 
     /// Updates the log's written offset from the writer thread's progress, without waiting for I/O completions. Blocks
@@ -166,12 +172,12 @@ impl Partition {
             (Arc::clone(&state.log.io), state.log.generation)
         };
         // Do not hold the state lock here: `progress` takes a lock that the writer may hold during disk I/O.
-        let Some((written_offset, is_synced)) = io.progress(generation) else {
+        let Some((written_offset, synced_offset)) = io.progress(generation) else {
             return; // the write failed, and the writer's completion reports the lost records
         };
         let mut state = lock(&self.state);
         if state.log.generation == generation {
-            state.log.on_progress(written_offset, is_synced);
+            state.log.on_progress(written_offset, synced_offset);
         }
     }
 

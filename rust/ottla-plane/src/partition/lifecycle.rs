@@ -48,6 +48,7 @@ impl Partition {
             config,
         } = options;
         let path: Arc<Path> = dir.path().join(topic_partition.to_string()).into();
+        dir.release_journal(&topic_partition)?; // this process may have had the log open before
         let is_new = !dir.contains(&topic_partition);
         if is_new || config.remote.is_diskless {
             let is_known = !is_new && stored_topic_id(dir, &path) == Some(topic_id);
@@ -103,6 +104,7 @@ impl Partition {
                 leader_id: -1,
                 partition_epoch: -1,
                 led_since_epoch: -1,
+                follows_synced: false,
                 epoch_start_offset: log.next_offset,
             },
             followers: None,
@@ -190,6 +192,8 @@ impl Partition {
         self.dir.wait_written(&io);
         // Record the failure on disk, in case the broker restarts before this recovery finishes.
         self.dir.inventory.record_rejected(&self.topic_partition);
+        // This restores the journaled records that a failed sync has dropped, so it must see the failure.
+        self.dir.release_journal(&self.topic_partition)?;
         io.on_truncate();
         io.cell.has_sync_failed.store(false, Ordering::Release);
         if config.remote.is_diskless {
@@ -263,8 +267,8 @@ impl Partition {
         self.dir.wait_written(&io);
         io.on_truncate();
         self.change_files(|| {
-            if io.cell.recovery_point() > offset {
-                io.cell.set_recovery_point(offset);
+            if io.cell.synced_offset() > offset {
+                io.cell.set_recovery_point(offset.min(io.cell.recovery_point()));
                 self.dir.write_checkpoints()?;
             }
             repair::truncate_at(&self.dir.files, &self.path, offset)?;
@@ -299,7 +303,7 @@ impl Partition {
 
     /// Runs `change` on the files and brings the log online. If that fails, the log is offline until it is recovered.
     fn go_online_after(&self, change: impl FnOnce() -> Result<()>) -> Result<()> {
-        let changed = change();
+        let changed = self.dir.release_journal(&self.topic_partition).and_then(|()| change());
         let mut state = lock(&self.state);
         let changed = changed.and_then(|()| state.check_synced());
         state.status = match &changed {
@@ -364,6 +368,7 @@ impl Partition {
         let io = LogIo::new(self.id, self.is_internal, generation, Arc::clone(&io.cell));
         state.log.reload(parts, io);
         state.log.adopt_unsynced();
+        state.log.sync_inherited();
         // Records that replace a truncated range are not compacted yet.
         let (cell, end_offset) = (&state.log.io.cell, state.log.next_offset);
         if cell.clean_offset().is_some_and(|offset| offset > end_offset) {
@@ -419,7 +424,7 @@ impl Partition {
         // The I/O completions may be processed later or never. All writes have succeeded, so update the state now.
         let mut state = lock(&self.state);
         state.check_synced()?;
-        state.log.on_written(next_offset);
+        state.log.on_progress(next_offset, io.cell.synced_offset());
         state.advance_high_watermark();
         io.cell.closed_at.store(next_offset, Ordering::Release);
         Ok(())
@@ -492,8 +497,8 @@ fn load_found(dir: &LogDir, context: &LoadContext<'_>, io: &LogIo) -> Result<(Lo
 
 /// Lowers the recovery point if the disk lost synced data, so that new records at those offsets do not count as synced.
 fn lower_recovery_point(dir: &LogDir, io: &LogIo, next_offset: i64) -> Result<()> {
-    if io.cell.recovery_point() > next_offset {
-        io.cell.set_recovery_point(next_offset);
+    if io.cell.synced_offset() > next_offset {
+        io.cell.set_recovery_point(next_offset.min(io.cell.recovery_point()));
         dir.write_checkpoints()?;
     }
     Ok(())
@@ -524,16 +529,26 @@ fn make_log(
     log
 }
 
-/// With `flush.messages=1`, readers must not see recovered records that a power failure could still lose.
+/// Syncs the recovered records if the topic requires it. After a process crash they may be only in the page cache.
+///
+/// This waits, because nothing applies the completions of a partition that is not open yet.
 fn sync_if_required(dir: &LogDir, log: &mut Log) -> Result<()> {
-    if log.config.flush_messages <= 1 && log.synced_offset < log.next_offset {
-        log.request_sync();
-        dir.wait_written(&log.io);
-        if log.io.failed_generation().is_some() {
-            let source = std::io::Error::other("syncing the recovered log failed");
-            return Err(Error::storage("opening a log")(source));
-        }
+    if log.synced_offset >= log.next_offset {
+        return Ok(());
     }
+    if log.config.flush_messages <= 1 {
+        log.request_sync();
+    } else if log.config.sync.covers_any() {
+        log.sync_inherited();
+    } else {
+        return Ok(());
+    }
+    dir.wait_written(&log.io);
+    let Some((written_offset, synced_offset)) = log.io.progress(log.generation) else {
+        let source = std::io::Error::other("syncing the recovered log failed");
+        return Err(Error::storage("opening a log")(source));
+    };
+    log.on_progress(written_offset, synced_offset);
     Ok(())
 }
 

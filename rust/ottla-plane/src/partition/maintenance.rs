@@ -368,6 +368,8 @@ impl Partition {
         let io = Arc::clone(&lock(&self.state).log.io);
         // The indexes of the newest closed segment may still be in the writer's queue.
         self.dir.wait_written(&io);
+        self.dir
+            .release_journal_below(&self.topic_partition, candidate.end_offset)?;
         let is_durable = io.cell.recovery_point() >= candidate.end_offset;
         // Persist the recovery point, so that startup accepts the gaps that cleaning leaves below it.
         self.dir.write_checkpoints()?;

@@ -21,6 +21,8 @@ pub(super) struct Leadership {
     /// The log end offset when the epoch began. Until the high watermark reaches it, a `ListOffsets` request for the
     /// latest offset fails with `OffsetNotAvailable`.
     pub epoch_start_offset: i64,
+    /// Whether the topic was synced when this broker began to follow in the epoch.
+    pub follows_synced: bool,
 }
 
 /// The controller's assignment of this broker as the leader.
@@ -134,7 +136,13 @@ impl Partition {
             return Ok(false);
         }
         let epoch_start_offset = state.leader.epoch_start_offset;
+        let follows_synced = if role.leader_epoch == state.leader.epoch {
+            state.leader.follows_synced
+        } else {
+            state.log.config.sync.is_enabled
+        };
         state.leader = Leadership {
+            follows_synced,
             is_leader: false,
             epoch: role.leader_epoch,
             leader_id: role.leader_id,
@@ -169,6 +177,12 @@ impl Partition {
     pub fn leader(&self) -> (i32, i32) {
         let leader = lock(&self.state).leader;
         (leader.leader_id, leader.epoch)
+    }
+
+    /// Returns whether the partition belongs to the fetcher of synced partitions. That is fixed for a leader epoch, so
+    /// that no two fetchers append in the same one. Non-blocking.
+    pub fn follows_synced(&self) -> bool {
+        lock(&self.state).leader.follows_synced
     }
 
     /// Returns the followers if this broker is the leader. Non-blocking.
@@ -377,9 +391,9 @@ impl State {
         self.hold_new_leader(is_alone_in_sync);
     }
 
-    /// Stops tracking batch end positions, unless the high watermark waits for the bucket.
+    /// Stops tracking batch end positions, unless the high watermark waits for the bucket or for a sync.
     fn drop_ends(&mut self) {
-        if self.log.config.remote.awaits_bucket {
+        if self.log.config.remote.awaits_bucket || self.log.awaits_sync() {
             self.remember_ends();
         } else if !self.is_diskless() {
             self.log.ends = None;
@@ -388,8 +402,7 @@ impl State {
 
     /// Starts tracking batch end positions, because with replication the high watermark can be below the log end.
     pub(super) fn remember_ends(&mut self) {
-        let visible = self.log.visible;
-        self.log.ends.get_or_insert_with(|| [visible].into());
+        self.log.track_ends();
     }
 
     /// See `Partition::compacted_by_all`. No replica may remove a tombstone or transaction marker above this offset,
@@ -404,11 +417,11 @@ impl State {
 
     /// Returns the offset to which the high watermark may advance, or `None` if it must not move.
     pub(super) fn replicated_offset(&self) -> Option<i64> {
-        let visible = self.log.visible.offset.min(self.stored_offset());
+        let own = self.log.committable_offset().min(self.stored_offset());
         match &self.followers {
-            Some(followers) => followers.replicated_offset(visible, self.log.config.min_insync_replicas),
-            None if self.leader.is_leader => Some(visible),
-            None => Some(self.leader_high_watermark.min(visible)),
+            Some(followers) => followers.replicated_offset(own, self.log.config.min_insync_replicas),
+            None if self.leader.is_leader => Some(own),
+            None => Some(self.leader_high_watermark.min(own)),
         }
     }
 }

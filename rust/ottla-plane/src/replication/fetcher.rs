@@ -375,7 +375,7 @@ impl Fetcher {
         self.connecting.begin(self.options.backoff_ms, now_ms);
     }
 
-    /// Handles a response, without its size prefix. Blocks until its records are written.
+    /// Handles a response, without its size prefix. Blocks until its records are written, and synced if required.
     ///
     /// # Errors
     /// The response is malformed. Close the connection and call `on_disconnected`.
@@ -433,7 +433,7 @@ impl Fetcher {
         Ok(())
     }
 
-    /// Waits once per log directory for the writes, then applies the leader's offsets. Returns `false` if this broker's
+    /// Waits for the writes and their syncs, then applies the leader's offsets. Returns `false` if this broker's
     /// role for a partition has changed in the meantime.
     fn settle(&self, appended: &[(Key, LeaderOffsets)]) -> bool {
         let partitions = || {
@@ -441,14 +441,8 @@ impl Fetcher {
                 .iter()
                 .filter_map(|(key, offsets)| Some((&self.partitions.get(key)?.partition, offsets)))
         };
-        let mut waited_for = Vec::new();
-        for (partition, _) in partitions() {
-            let dir = Arc::as_ptr(partition.log_dir());
-            if !waited_for.contains(&dir) {
-                partition.wait_written();
-                waited_for.push(dir);
-            }
-        }
+        // The logs of a directory are written and synced together, so usually only the first of them waits.
+        partitions().for_each(|(partition, _)| partition.wait_committable());
         let rejected = partitions().filter(|(partition, offsets)| partition.follow_offsets(**offsets).is_err());
         rejected.count() == 0
     }
@@ -457,15 +451,14 @@ impl Fetcher {
 /// An error after which the partition backs off.
 struct PartitionError;
 
-/// Returns the follower's fetch position. First waits for any unwritten appends from when this broker was the leader.
+/// Returns the follower's fetch position. First waits for any appends or syncs from before it was a follower.
 fn position_of(followed: &Followed) -> Result<Option<FollowerPosition>, Error> {
     let partition = &followed.partition;
     let position = partition.follower_position(followed.leader_epoch)?;
     if position.is_some() {
         return Ok(position);
     }
-    partition.wait_written();
-    partition.catch_up_with_writer();
+    partition.wait_committable();
     partition.follower_position(followed.leader_epoch)
 }
 

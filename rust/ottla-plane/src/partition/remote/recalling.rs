@@ -55,6 +55,7 @@ impl Partition {
             (Arc::clone(&log.io), state.first_segment_offset(), active)
         };
         self.dir.wait_written(&io); // the files of an earlier segment with this name may be queued for removal
+        self.dir.release_journal_below(&self.topic_partition, first_offset)?;
         if io.cell.recovery_point() < first_offset {
             io.cell.set_recovery_point(first_offset);
         }
