@@ -15,7 +15,7 @@ import redis
 
 from bench.harness import Bench, Case, Figures, Metric, Program, Sides, expect, wait
 from bench.records import fresh
-from bench.servers import Ottla, Redis, Server
+from bench.servers import Redis, Server, SyncedOttla
 from bench.workers import Email
 from ottla.client import Topic, sync
 from ottla.errors import NotFoundError
@@ -25,7 +25,7 @@ JOB: Final = Email("ada@example.com", "welcome")
 
 
 def ottla_and_redis(bench: Bench) -> Sequence[Sequence[Server]]:
-    return [[bench.enter_context(kind(bench.directory / kind.name))] for kind in (Ottla, Redis)]
+    return [[bench.enter_context(kind(bench.directory / kind.name))] for kind in (SyncedOttla, Redis)]
 
 
 def _done_file(bench: Bench) -> Path:

@@ -13,12 +13,14 @@ from typing import Final
 
 import msgspec
 
-from bench import broker, clients, cluster, connect, jobs, streams, tables
+from bench import broker, clients, cluster, connect, durability, jobs, streams, tables
 from bench.harness import Bench, Case
 from bench.results import Measurement
 
 CASES: Final = {
-    case.name: case for part in (broker, cluster, clients, jobs, streams, connect, tables) for case in part.CASES
+    case.name: case
+    for part in (broker, cluster, durability, clients, jobs, streams, connect, tables)
+    for case in part.CASES
 }
 CASE_SECONDS_MAX: Final = 360
 

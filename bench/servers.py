@@ -125,23 +125,33 @@ class Server(ABC):
 
 
 class Ottla(Server):
+    """Without syncs, as Apache Kafka is by default."""
+
     name = "Ottla"
+    is_synced = False
 
     def command(self) -> list[str]:
         data = str(self.directory / "data")
         command = [OTTLA, "serve", "--host", "127.0.0.1", "--port", str(self.port), "--data-dir", data]
         command += [f"--set={line}" for line in self.settings.splitlines()]
+        command += [f"--set=ottla.sync.enable={str(self.is_synced).lower()}"]
         return command + [f"--set={key}={value}" for key, value in BOTH.items()]
 
 
+class SyncedOttla(Ottla):
+    """With Ottla's default: an acknowledged record survives a power failure."""
+
+    is_synced = True
+
+
 class Redis(Server):
-    """With an append-only file, so that it survives a crash of its process as Ottla does."""
+    """Syncs its append-only file before it responds, so that it survives a power failure as `SyncedOttla` does."""
 
     name = "Redis"
 
     def command(self) -> list[str]:
         place = ["--bind", "127.0.0.1", "--port", str(self.port), "--dir", str(self.directory)]
-        return ["redis-server", *place, "--appendonly", "yes", "--save", ""]
+        return ["redis-server", *place, "--appendonly", "yes", "--appendfsync", "always", "--save", ""]
 
 
 class ApacheKafka(Server):

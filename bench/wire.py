@@ -5,7 +5,7 @@ from __future__ import annotations
 import socket
 import struct
 import time
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from contextlib import AsyncExitStack
 from typing import Any, NamedTuple
 
@@ -15,7 +15,7 @@ from bench.harness import PATIENCE_S, expect, wait
 from bench.servers import Server
 from ottla._native import build_batch
 from ottla._protocol.header import decode_response_frame, encode_request_frame
-from ottla._protocol.messages.create_topics import CreatableTopic, CreateTopicsRequest
+from ottla._protocol.messages.create_topics import CreatableTopic, CreatableTopicConfig, CreateTopicsRequest
 from ottla._protocol.messages.produce import PartitionProduceData, ProduceRequest, TopicProduceData
 from ottla._protocol.versions import ApiKey
 from ottla.errors import ErrorCode
@@ -52,17 +52,22 @@ def request(port: int, api: ApiKey, version: int, message: Any) -> Any:
             return decode_response_frame(api, version, responses.read(int.from_bytes(responses.read(4)))).message
 
 
-def create_topics(port: int, names: Sequence[str], *, partitions: int) -> None:
+def create_topics(
+    port: int, names: Sequence[str], *, partitions: int, settings: Mapping[str, str] | None = None
+) -> None:
     """Return when the controller has responded. The partitions may not accept records yet."""
-    topics = tuple(CreatableTopic(name=name, num_partitions=partitions, replication_factor=1) for name in names)
+    configs = tuple(CreatableTopicConfig(name=key, value=value) for key, value in (settings or {}).items())
+    topics = tuple(
+        CreatableTopic(name=name, num_partitions=partitions, replication_factor=1, configs=configs) for name in names
+    )
     message = CreateTopicsRequest(topics=topics, timeout_ms=int(PATIENCE_S * 1000))
     for created in request(port, ApiKey.CREATE_TOPICS, 5, message).topics:
         expect((created.error_code, created.num_partitions), (ErrorCode.NONE, partitions), "CreateTopics")
 
 
-def create_topic(port: int, topic: str, *, partitions: int) -> None:
+def create_topic(port: int, topic: str, *, partitions: int, settings: Mapping[str, str] | None = None) -> None:
     """Create a topic on a single broker, with one record in each partition."""
-    create_topics(port, [topic], partitions=partitions)
+    create_topics(port, [topic], partitions=partitions, settings=settings)
     missing = set(range(partitions))
 
     def is_done() -> bool:
