@@ -299,7 +299,7 @@ class DataPlane(ReplicatedPlane):
 
         Raises:
             ValueError: The partition is already served.
-            KafkaError: The log is corrupt or has another topic's id.
+            KafkaError: The log has a later format or another topic's id.
             OSError: The disk failed.
         """
 
@@ -356,6 +356,12 @@ class DataPlane(ReplicatedPlane):
     def take_offline(self) -> list[tuple[str, int, str]]:
         """Return (topic, partition, reason) of newly failed logs; see `Partition.reopen`. Non-blocking."""
 
+    def corrupt_partitions(self) -> list[tuple[str, int]]:
+        """Return the partitions that have `Partition.corrupt_ranges`. Non-blocking; the cost follows their number."""
+
+    def recorded_topic_id(self, log_dir: int, topic: str, partition: int) -> bytes | None:
+        """Return the topic id that the manifest has for a partition's directory, if any. Non-blocking."""
+
     def warnings(self) -> list[str]:
         """Return new failures that did not affect clients, such as a failed checkpoint write. Non-blocking."""
 
@@ -394,6 +400,22 @@ class CachedResponseHandle:
 
     def withdraw(self) -> int | None:
         """Stop sending the response, effective immediately. Return the same as `take_last_sent_ms`. Non-blocking."""
+
+@final
+class CorruptRange:
+    """Offsets whose records were durable, and are now missing or wrong."""
+
+    @property
+    def first_offset(self) -> int:
+        """The first offset affected."""
+
+    @property
+    def end_offset(self) -> int:
+        """The offset after the last one affected."""
+
+    @property
+    def reason(self) -> str:
+        """The file, and what was wrong with it."""
 
 @final
 class PartitionOffsets:
@@ -590,6 +612,41 @@ class Partition:
 
     def producers(self) -> list[ProducerTuple]:
         """Return the known producers, ordered by id. May raise `KafkaError`. Non-blocking."""
+
+    def corrupt_ranges(self) -> list[CorruptRange]:
+        """Return the offsets whose records this replica has lost, in ascending order. Non-blocking.
+
+        Reads stop before a range, and fail inside it: with KAFKA_STORAGE_ERROR if the partition has other replicas, and
+        otherwise with CORRUPT_MESSAGE.
+        """
+
+    def verify(self, offset: int) -> bool:
+        """Verify the segment that holds `offset`, and salvage it if it is corrupt. Return whether it was. Blocking.
+
+        Raises:
+            KafkaError, OSError: The log is not online, or the disk is full or has failed.
+        """
+
+    def fill(self, first_offset: int, end_offset: int, batches: bytes, *, wall_ms: int) -> bool:
+        """Put whole batches from another replica in the place of corrupt offsets. Blocking.
+
+        Offsets without a batch stay absent for good, so no batches at all accept the loss. Each call rewrites the
+        segments concerned, and pauses the partition meanwhile.
+
+        Returns:
+            False if the offsets are not all within one corrupt range.
+
+        Raises:
+            KafkaError: CORRUPT_MESSAGE if the batches are invalid, out of order, or of other leader epochs. Other codes
+                if the log is not online or the disk is full.
+            OSError: The disk failed.
+        """
+
+    def lost_range(self) -> tuple[int, int] | None:
+        """Return the unsynced offsets (first, end) that were below the high watermark, and that this startup lacks.
+
+        The high watermark is recorded about once a second, so more may have been lost. Non-blocking.
+        """
 
     def take_lost_tail(self) -> tuple[int, bool] | None:
         """Return (offset, is_reloaded) if failed writes have lost appends since the last call. Non-blocking.

@@ -1,5 +1,6 @@
-"""The part of `ottla._native` that applies retention and compaction. This module does not exist at run time."""
+"""The part of `ottla._native` that compacts, expires and verifies logs. This module does not exist at run time."""
 
+from pathlib import Path
 from typing import final
 
 from ottla._native._replication import ReplicatedPlane
@@ -46,4 +47,49 @@ class LogMaintenance:
         """Abandon the current round and remove its files. May raise `OSError`."""
 
     def uncleanable(self) -> list[tuple[str, int, str]]:
-        """Return (topic, partition, reason) for corrupt logs, which are not compacted until the next startup."""
+        """Return (topic, partition, reason) for logs that are not compacted, because of invalid records."""
+
+@final
+class LogScrubber:
+    """Verifies the segments and indexes of one log directory. Use one worker thread at a time."""
+
+    def __new__(cls, plane: ReplicatedPlane, log_dir: int) -> LogScrubber:
+        """Create the scrubber of a log directory. Raise `IndexError` if there is no such directory."""
+
+    def begin(self) -> int:
+        """Start a pass over all open logs, where the last run of the broker stopped. Return their bytes. Blocking."""
+
+    def step(self, budget_bytes: int) -> tuple[int, int, bool]:
+        """Verify about `budget_bytes`, and salvage the corrupt segments among them. Blocking.
+
+        Returns:
+            The bytes verified, the cost in bytes for throttling, and whether the pass is complete. A segment that
+            cannot be read is reported in `DataPlane.warnings`.
+        """
+
+@final
+class RecordedLog:
+    """What a log must hold, according to the manifest of its directory."""
+
+    @property
+    def name(self) -> str:
+        """The name of the partition's directory."""
+
+    @property
+    def segments(self) -> list[tuple[int, int, bool]]:
+        """The durable segments: base offset, synced bytes, and whether that size is final."""
+
+    @property
+    def corrupt_ranges(self) -> list[tuple[int, int, str]]:
+        """The offsets that are known to be corrupt: first, end, and the reason."""
+
+    @property
+    def gaps_below(self) -> int:
+        """Offsets below this one may be absent, as after compaction."""
+
+def recorded_logs(data_dir: Path) -> list[RecordedLog]:
+    """Read a log directory's manifest, unless Apache Kafka has used the directory since. Blocking; changes nothing.
+
+    Raises:
+        OSError: It cannot be read.
+    """

@@ -63,6 +63,7 @@ from ottla.broker.share.wiring import Share
 from ottla.broker.storage.data_dirs import (
     DataDirs,
     check_cluster_id,
+    check_has_metadata,
     check_restored,
     known_identity,
     lock_directory,
@@ -464,6 +465,7 @@ class Server:
 
         controller: SingleNode | ClusterNode
         if member is None:
+            await in_thread(partial(check_has_metadata, metadata_dir, log_dirs))
             controller, dirs = await self._form_cluster_of_one(node_id, log_dirs, metadata_dir, resources)
         else:
             controller, dirs = await self._join_cluster(
@@ -481,7 +483,7 @@ class Server:
                 plane,
                 controller,
                 dirs,
-                await in_thread(partial(PartitionInventory.scan, plane.log_dirs())),
+                await in_thread(partial(PartitionInventory.scan, plane)),
                 config=config,
                 listeners=listeners,
                 advertised=advertised,

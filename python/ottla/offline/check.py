@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
+from ottla._native import RecordedLog
 from ottla.offline.finding import Finding, Severity
 from ottla.offline.index_files import (
     MalformedFile,
@@ -16,6 +17,7 @@ from ottla.offline.index_files import (
     read_time_index,
 )
 from ottla.offline.journal import UNREPLAYED, has_unreplayed_journal
+from ottla.offline.manifest import compare, read_manifest
 from ottla.offline.segment import MAGIC, BatchAt, Stop, base_offset_of, walk
 from ottla.offline.transaction_index import check_transaction_index
 
@@ -64,8 +66,14 @@ def check_directory(directory: Path, summary: Summary) -> Iterator[Finding]:
     if has_unreplayed_journal(data_dir):
         yield Finding(Severity.WARNING, data_dir, UNREPLAYED)
     if segments_in(directory):
-        yield from check_partition(directory, summary)
+        if (log := read_manifest(directory.parent).get(directory.name)) is not None:
+            yield from compare(directory, log)
+        yield from check_partition(directory, summary, log)
         return
+    # The comparison comes first, because a running broker goes on to delete segments during a long check.
+    recorded = read_manifest(directory)
+    for name, log in recorded.items():
+        yield from compare(directory / name, log)
     if not (directory / "meta.properties").exists():
         yield Finding(Severity.WARNING, directory / "meta.properties", "is missing: is this a data directory?")
     for name in _CHECKPOINTS:
@@ -79,7 +87,7 @@ def check_directory(directory: Path, summary: Summary) -> Iterator[Finding]:
         text = f"holds {size_bytes} bytes of a partition that the metadata lacks: delete it if they are not needed"
         yield Finding(Severity.NOTE, path, text)
     for path in sorted(p for p in directory.iterdir() if is_partition_directory(p)):
-        yield from check_partition(path, summary)
+        yield from check_partition(path, summary, recorded.get(path.name))
 
 
 def _readable(path: Path, read: object) -> Iterator[Finding]:
@@ -90,7 +98,7 @@ def _readable(path: Path, read: object) -> Iterator[Finding]:
         yield Finding(Severity.WARNING, path, str(error))
 
 
-def check_partition(directory: Path, summary: Summary) -> Iterator[Finding]:
+def check_partition(directory: Path, summary: Summary, recorded: RecordedLog | None = None) -> Iterator[Finding]:
     """Check one partition's segments, indexes, snapshots and checkpoints.
 
     After a crash, the last segment may end in a torn append. After a clean shutdown, it must not.
@@ -100,6 +108,8 @@ def check_partition(directory: Path, summary: Summary) -> Iterator[Finding]:
     for name in ("leader-epoch-checkpoint",):
         if (directory / name).exists():
             yield from _readable(directory / name, read_checkpoint)
+    for path in sorted(directory.glob("corrupt/*")):
+        yield Finding(Severity.NOTE, path, "is the original of a corrupt segment: delete it if it is not needed")
     for path in sorted(directory.glob("*.snapshot")):
         yield from _readable(path, read_producer_snapshot)
     segments = segments_in(directory)
@@ -112,7 +122,7 @@ def check_partition(directory: Path, summary: Summary) -> Iterator[Finding]:
         if base < next_offset:
             text = f"starts at {base}, but the segment before it reaches to {next_offset - 1}"
             yield Finding(Severity.CORRUPTION, path, text)
-        elif 0 <= next_offset < base and not was_compacted:
+        elif 0 <= next_offset < base and not was_compacted and not _is_known_gap(recorded, base):
             text = f"starts at {base}, but the segment before it ends at {next_offset - 1}: a segment is missing"
             yield Finding(Severity.CORRUPTION, path, text)
         positions: dict[int, BatchAt] = {}
@@ -126,6 +136,14 @@ def check_partition(directory: Path, summary: Summary) -> Iterator[Finding]:
         yield from check_transaction_index(
             path.with_suffix(".txnindex"), base, positions, may_lack_rows=is_last and not stopped_cleanly
         )
+
+
+def _is_known_gap(recorded: RecordedLog | None, end_offset: int) -> bool:
+    """Return whether the offsets before `end_offset` are an accepted loss, or are already reported as corrupt."""
+    if recorded is None:
+        return False
+    is_corrupt = any(first < end_offset <= end for first, end, _ in recorded.corrupt_ranges)
+    return is_corrupt or end_offset <= recorded.gaps_below
 
 
 def _was_compacted(directory: Path) -> bool:

@@ -162,7 +162,7 @@ fn is_whole(entry: &[u8]) -> bool {
 }
 
 /// Returns the magic byte if `head` looks like the start of a batch in a future format.
-fn later_magic(head: &[u8], next_offset: i64) -> Option<u8> {
+pub(crate) fn later_magic(head: &[u8], next_offset: i64) -> Option<u8> {
     let magic = *head.get(MAGIC_AT)?;
     let has_length = head[LOG_OVERHEAD - 4] < 0x80 && head[LOG_OVERHEAD - 4..LOG_OVERHEAD] != [0; 4];
     (LATER_MAGICS.contains(&magic) && has_length && is_near(head, next_offset)).then_some(magic)

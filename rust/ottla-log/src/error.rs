@@ -245,6 +245,20 @@ pub enum Error {
         /// The expected and the actual content.
         reason: String,
     },
+    /// A read has reached records that this replica has lost.
+    #[error("offsets {first_offset} to {last_offset} of {topic_partition} are corrupt, see `ottla why`: {reason}")]
+    CorruptRecords {
+        /// The partition concerned.
+        topic_partition: TopicPartition,
+        /// The first offset affected.
+        first_offset: i64,
+        /// The last offset affected.
+        last_offset: i64,
+        /// The file, and what was wrong with it.
+        reason: String,
+        /// Whether another replica may have the records, so that the client should retry.
+        has_replicas: bool,
+    },
     /// A configuration value that Kafka would reject.
     #[error("invalid value {value} for {key}: {reason}")]
     InvalidConfig {
@@ -262,7 +276,10 @@ impl Error {
     pub const fn kafka_code(&self) -> i16 {
         match self {
             Self::OffsetOutOfRange { .. } => 1,
-            Self::CorruptBatch { .. } => 2,
+            Self::CorruptBatch { .. }
+            | Self::CorruptRecords {
+                has_replicas: false, ..
+            } => 2,
             Self::NotLeader { .. } => 6,
             Self::RecordListTooLarge { .. } => 18,
             Self::NotEnoughReplicas { .. } => 19,
@@ -279,6 +296,7 @@ impl Error {
             | Self::AppendsDiscarded { .. }
             | Self::LogClosed { .. }
             | Self::Corrupt { .. }
+            | Self::CorruptRecords { .. }
             | Self::MalformedFile { .. }
             | Self::DirectoryLocked { .. }
             | Self::DirectoryMismatch { .. } => 56,

@@ -41,6 +41,11 @@ pub trait LogFile: Send + Sync + Debug {
     fn read_at(&self, buffer: &mut [u8], position: u64) -> io::Result<usize>;
     /// Like `read_at`, but non-blocking: returns `None` if the data is not in the page cache.
     fn read_cached_at(&self, buffer: &mut [u8], position: u64) -> io::Result<Option<usize>>;
+    /// Like `read_at`, but does not leave data in the page cache that was not there. It turns off read-ahead for this
+    /// open file.
+    fn read_uncached_at(&self, buffer: &mut [u8], position: u64) -> io::Result<usize> {
+        self.read_at(buffer, position)
+    }
     /// Returns whether the whole range is in the page cache, so that sending it does not block on the disk.
     fn is_cached(&self, position: u64, len: usize) -> bool;
     /// Returns the first position at or after `position` that is not in a hole of a sparse file.

@@ -1,22 +1,25 @@
 //! The state that a log directory tracks for its partitions and persists for the next startup.
 //!
 //! The directory and its writer share it. `checkpoints` persists the offsets; `last_shutdown` persists which logs are
-//! intact.
+//! intact; `records` persists what each log holds.
 
 mod checkpoints;
 mod last_shutdown;
+mod records;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
 pub use checkpoints::CheckpointCell;
-pub(crate) use last_shutdown::CLEAN_SHUTDOWN_FILE;
 pub use last_shutdown::LastShutdown;
+pub(crate) use last_shutdown::{CLEAN_SHUTDOWN, CLEAN_SHUTDOWN_FILE};
 use ottla_record::types::TopicPartition;
+pub(crate) use records::was_used_by_kafka;
 
 use crate::checkpoint::OffsetCheckpoint;
 use crate::fs::LogFs;
+use crate::manifest::{Entry, Manifest};
 
 /// The logs of one directory, their checkpointed offsets, and which of them need recovery.
 #[derive(Debug)]
@@ -27,6 +30,10 @@ pub struct Inventory {
     /// Held while a thread computes and writes one of the directory's small files, such as a checkpoint. This keeps one
     /// thread from overwriting another's newer content with stale content.
     pub(crate) replacing: Mutex<()>,
+    /// Held while changes are computed and written. Acquired after `replacing`, and before `state`.
+    manifest: Mutex<Manifest>,
+    /// The logs whose entries in the manifest may be outdated, and whether a job to write them is queued.
+    touched: Mutex<(BTreeSet<TopicPartition>, bool)>,
 }
 
 #[derive(Debug, Default)]
@@ -52,6 +59,10 @@ pub(crate) struct DirState {
     /// Whether the host has not rebooted since the last run.
     pub(crate) is_same_boot: bool,
     pub(crate) removals: u64,
+    /// Logs that the manifest lists, but whose directories were not found.
+    pub(crate) missing: BTreeMap<TopicPartition, Entry>,
+    /// At least the open logs that have corrupt ranges.
+    corrupt: BTreeSet<TopicPartition>,
 }
 
 impl DirState {
@@ -68,6 +79,8 @@ impl Inventory {
             path: path.to_owned(),
             state: Mutex::default(),
             replacing: Mutex::default(),
+            manifest: Mutex::default(),
+            touched: Mutex::default(),
         })
     }
 }

@@ -5,11 +5,13 @@
 
 mod active;
 mod progress;
+mod recording;
 mod side_files;
 
 use std::collections::VecDeque;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::io;
+use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -19,7 +21,7 @@ pub use active::{ActiveSegment, ClosedSegment, LogPosition, UnsettledIndexes};
 use bytes::Bytes;
 use ottla_record::batch::{BatchHeader, BatchView};
 use ottla_record::control::{MarkerType, TransactionMarker};
-use ottla_record::types::TopicPartition;
+use ottla_record::types::{TopicId, TopicPartition};
 
 use crate::completion::{Completion, Outcome};
 use crate::config::LogConfig;
@@ -32,7 +34,8 @@ use crate::offset_index::OffsetEntry;
 use crate::producer_state::{BatchInfo, Checks, CompletedTxn, EndTxnMarker, ProducerState, Undo};
 use crate::segment::{MaxTimestamp, Segment, time_entry};
 use crate::time_index::TimeEntry;
-use crate::txn_index::AbortedTxnRow;
+use crate::txn_index::{self, AbortedTxnRow};
+use crate::walk::WalkError;
 use crate::writer::{Job, LogIo, WakeWriter, Work, WriteQueue};
 
 /// Marker file that is created when a follower replicates a log with offset gaps. It shows that the topic was compacted
@@ -92,6 +95,7 @@ pub struct Incoming {
 /// The initial state of a log when it is opened.
 #[derive(Debug)]
 pub struct LogParts {
+    pub(crate) topic_id: TopicId,
     /// Closed segments, oldest first.
     pub closed: Vec<ClosedSegment>,
     /// The segment that receives appends.
@@ -117,6 +121,7 @@ impl LogParts {
 #[allow(clippy::struct_field_names, reason = "log_start_offset is what Kafka calls it")]
 pub struct Log {
     pub(crate) topic_partition: TopicPartition,
+    topic_id: TopicId,
     pub(crate) dir: Arc<Path>,
     /// The topic's configuration.
     pub config: Arc<LogConfig>,
@@ -166,6 +171,8 @@ pub struct Log {
     gaps_noted_in: Option<u32>,
     /// The cleaner is swapping segments, so no segment may be removed.
     pub is_swapping: bool,
+    /// The offsets of the segments that the cleaner is replacing. The manifest lists neither version meanwhile.
+    pub replacing: Range<i64>,
     /// The end positions of the appends above the high watermark. While followers or syncs lag, the high watermark may
     /// stop at any of these positions. `None` if it waits for neither, and so equals `visible`.
     pub ends: Option<VecDeque<LogPosition>>,
@@ -188,6 +195,7 @@ impl Log {
         };
         Self {
             topic_partition,
+            topic_id: parts.topic_id,
             dir,
             config,
             closed: parts.closed,
@@ -214,6 +222,7 @@ impl Log {
             requeues_indexes: false,
             gaps_noted_in: None,
             is_swapping: false,
+            replacing: 0..0,
             ends: None,
         }
     }
@@ -251,6 +260,8 @@ impl Log {
             self.producers.check(info, batch.checks, &self.topic_partition)?;
         }
         self.requeue_indexes();
+        self.record_irregularity(&batch);
+        let begins_epoch = self.epochs_changed || base_offset == 0;
         if batch.base_offset > base_offset && self.gaps_noted_in.replace(self.generation) != Some(self.generation) {
             let (path, content) = (self.dir.join(GAPS_FILE), Vec::new());
             self.submit(Work::Overwrite { path, content });
@@ -273,10 +284,13 @@ impl Log {
         let epochs = self.assign_epoch(batch.leader_epoch, batch.base_offset);
         let position = self.active.size_bytes;
         self.index(&batch, position, size_bytes);
+        self.next_offset = batch.last_offset + 1;
+        if begins_epoch || epochs.is_some() {
+            self.record_contents();
+        }
         if let Some(completed) = completed {
             self.record_completed(&completed);
         }
-        self.next_offset = batch.last_offset + 1;
         self.last_timestamp = batch.max_timestamp;
         if self.recent.len() == RECENT_MAX {
             self.recent.pop_front();
@@ -382,12 +396,15 @@ impl Log {
 
     fn record_completed(&mut self, completed: &CompletedTxn) {
         if completed.aborted {
-            self.active.aborted.push(AbortedTxnRow {
+            let row = AbortedTxnRow {
                 producer_id: completed.producer_id,
                 first_offset: completed.first_offset,
                 last_offset: completed.last_offset,
                 last_stable_offset: completed.last_stable_offset,
-            });
+            };
+            self.active.aborted.push(row);
+            self.active.aborted_digest = txn_index::digest(self.active.aborted_digest, [row]);
+            self.record_active();
         }
     }
 
@@ -457,6 +474,8 @@ impl Log {
             }
         }
         if !paths.is_empty() {
+            self.record_contents();
+            self.queue.record_soon(&self.topic_partition);
             self.submit(Work::Retire(paths));
         }
     }
@@ -484,6 +503,7 @@ impl Log {
         if self.last_snapshot.is_some() || self.next_offset > self.log_start_offset || !self.producers.is_empty() {
             self.snapshot();
         }
+        self.record_contents();
     }
 
     /// Advances the log start offset.
@@ -510,7 +530,9 @@ pub(crate) fn read_batch_info(file: &dyn LogFile, position: u64, header: BatchHe
     }
     let mut bytes = vec![0; header.size_bytes()];
     file.read_exact_at(&mut bytes, position)?;
-    let batch = BatchView::parse(&bytes).map_err(io::Error::other)?;
+    // One flipped bit would turn an abort into a commit.
+    let batch = BatchView::parse(&bytes).and_then(|batch| batch.verify_crc().map(|()| batch));
+    let batch = batch.map_err(|error| WalkError::Bad { position, error })?;
     Ok(batch_info(*batch, end_txn_marker(&batch)))
 }
 

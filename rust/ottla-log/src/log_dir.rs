@@ -20,7 +20,7 @@ use crate::config::LogConfig;
 use crate::descriptor_retry::DescriptorRetryFs;
 use crate::error::{Error, Result};
 use crate::fs::LogFs;
-use crate::inventory::{CLEAN_SHUTDOWN_FILE, DirState, Inventory, parse_dir_name};
+use crate::inventory::{CLEAN_SHUTDOWN, CLEAN_SHUTDOWN_FILE, DirState, Inventory, parse_dir_name};
 pub use crate::inventory::{CheckpointCell, LastShutdown};
 pub use crate::meta::LogDirMeta;
 use crate::meta::{self, META_PROPERTIES};
@@ -33,8 +33,6 @@ use crate::writer::{BackgroundJob, Gate, Job, LogIo, PROBE_FILE, Work, WriteQueu
 const LOCK_FILE: &str = ".lock";
 /// The metadata log's topic. The Raft quorum manages and recovers its directory, which is never opened as a partition.
 const METADATA_TOPIC: &str = "__cluster_metadata";
-/// The content of the clean-shutdown marker, as Kafka writes it. The broker epoch is not known here.
-const CLEAN_SHUTDOWN: &[u8] = br#"{"version":0,"brokerEpoch":-1}"#;
 
 /// How to open a log directory.
 #[derive(Clone)]
@@ -205,8 +203,10 @@ impl LogDir {
         state.unopened.clone_from(&state.found);
         let is_empty = state.found.is_empty();
         *lock(&inventory.state) = state;
-        journaling::discard_if_superseded(&queue, path)?;
-        let (last_shutdown, had_failed_logs) = inventory.take_last_shutdown()?;
+        let is_foreign = inventory.read_manifest(&|warning| queue.warn(warning));
+        let is_foreign = is_foreign.map_err(Error::storage("reading the log manifest"))?;
+        journaling::discard_if_superseded(&queue, path, is_foreign)?;
+        let (last_shutdown, had_failed_logs) = inventory.take_last_shutdown(is_foreign)?;
         inventory.read_checkpoints(&|warning| queue.warn(warning));
         let journal_faults = journaling::replay(&queue, path, options.threads)?;
         let dir = Arc::new(Self {
@@ -460,9 +460,15 @@ impl LogDir {
             state.cells.remove(topic_partition);
             state.found.remove(topic_partition);
             state.rejected.remove(topic_partition);
+            state.missing.remove(topic_partition);
             state.removals += 1;
             state.removals
         };
+        // An entry without a directory would count as a loss if the replica returned. A failure does not stop the
+        // removal, which may be what frees a full disk.
+        if let Err(error) = self.inventory.write_manifest_of(Some(topic_partition)) {
+            self.warn(&error.to_string());
+        }
         let from = self.path.join(topic_partition.to_string());
         // Kafka appends 32 hex digits and truncates the name to fit a file name of 255 bytes.
         let mut name = topic_partition.to_string();

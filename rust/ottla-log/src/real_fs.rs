@@ -101,6 +101,27 @@ impl LogFile for RealFile {
         }
     }
 
+    #[cfg(target_os = "linux")]
+    fn read_uncached_at(&self, buffer: &mut [u8], position: u64) -> io::Result<usize> {
+        use rustix::fs::{Advice, fadvise};
+        if self.is_cached(position, buffer.len()) {
+            return self.read_at(buffer, position);
+        }
+        // Pages that read-ahead brought in would look like those of another reader. Advice may fail without harm.
+        let _ = fadvise(&self.file, 0, None, Advice::Random);
+        let read = self.read_at(buffer, position)?;
+        // The kernel keeps pages that the range covers only in part, so it is widened to the largest page size.
+        let start = position / (64 << 10) * (64 << 10);
+        let len = (position - start + read as u64).next_multiple_of(64 << 10);
+        let _ = fadvise(
+            &self.file,
+            start,
+            std::num::NonZeroU64::new(len.max(1)),
+            Advice::DontNeed,
+        );
+        Ok(read)
+    }
+
     fn is_cached(&self, position: u64, len: usize) -> bool {
         let file = self.file.as_raw_fd();
         let has_pages = page_cache::has_pages(file, position, len);

@@ -6,20 +6,21 @@
 //! - After a process crash, the last segment is verified with checksums from its last index entry on.
 //! - After a power failure, everything from the recovery point on is verified.
 //!
-//! Invalid bytes at the very end are a torn write, which is truncated and reported. Invalid bytes followed by complete
-//! batches are corruption: the partition stays closed, so that no data is discarded silently.
+//! Invalid bytes at the very end, beyond the durable point, are a torn write, which is truncated and reported. Anything
+//! else that is invalid or missing is corruption. Its segment is salvaged (see `comparison`), and loading starts again.
 
+mod comparison;
 mod end_of_log;
 mod progress;
 mod replay;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
 use ottla_record::batch::{BATCH_OVERHEAD, BatchHeader, MAGIC};
-use ottla_record::types::TopicPartition;
+use ottla_record::types::{TopicId, TopicPartition};
 use progress::Progress;
 pub(crate) use progress::Recoveries;
 pub use progress::Recovering;
@@ -29,7 +30,8 @@ use crate::corruption::{self, Verdict};
 use crate::epoch_cache::EpochCache;
 use crate::error::{Error, Result};
 use crate::index::IndexEntry;
-use crate::inventory::LastShutdown;
+use crate::integrity::Rules;
+use crate::inventory::{CheckpointCell, Inventory, LastShutdown};
 use crate::lazy_box::LazyBox;
 use crate::log::{ActiveSegment, ClosedSegment, GAPS_FILE, LogParts};
 use crate::offset_index::OffsetEntry;
@@ -48,6 +50,14 @@ pub struct LoadContext<'a> {
     pub dir: &'a Arc<Path>,
     /// The partition that the log belongs to.
     pub topic_partition: &'a TopicPartition,
+    /// The topic's id.
+    pub topic_id: TopicId,
+    /// Writes the log's entry in the manifest.
+    pub inventory: &'a Inventory,
+    /// The log's entry in the manifest.
+    pub cell: &'a CheckpointCell,
+    /// Segments that need more than the usual checks.
+    pub doubt: Doubt,
     /// The topic's configuration.
     pub config: &'a LogConfig,
     /// How the previous run ended.
@@ -63,6 +73,17 @@ pub struct LoadContext<'a> {
     pub wall_ms: i64,
     /// The list of running recoveries, where this recovery reports its progress.
     pub recoveries: &'a Recoveries,
+}
+
+/// A reason to examine a part of a log that a recovery would otherwise trust.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Doubt {
+    /// There is none.
+    None,
+    /// The files of the segment with this base offset may be corrupt.
+    Segment(i64),
+    /// The producer state and the transaction indexes from this offset on were computed without some batches.
+    ProducersFrom(i64),
 }
 
 /// The findings and repairs of a recovery, for the broker's log.
@@ -124,8 +145,21 @@ pub fn load(context: &LoadContext<'_>) -> Result<(LogParts, RecoveryReport)> {
         has_copied_gaps: false,
         is_after_power_failure: false,
         progress: None,
+        is_recorded: context.cell.contents().is_some(),
+        log_start_offset: context.log_start_offset,
+        suspects: BTreeSet::new(),
+        salvaged: BTreeSet::new(),
     };
-    let parts = loader.load()?;
+    if let Doubt::Segment(base_offset) = context.doubt {
+        loader.suspects.insert(base_offset);
+    }
+    let parts = loop {
+        match loader.load() {
+            Err(Error::Corrupt { .. }) if loader.salvage_suspects()? => {}
+            loaded => break loaded?,
+        }
+    };
+    loader.accept_irregularities(parts.next_offset);
     // Data that reappeared after another power failure would be mixed with new appends. Sync even if this recovery
     // changed nothing: an earlier, interrupted one may have truncated or removed files without syncing.
     if loader.is_after_power_failure {
@@ -146,6 +180,7 @@ pub fn empty(context: &LoadContext<'_>) -> (LogParts, RecoveryReport) {
     let base_offset = context.log_start_offset;
     let segment = Segment::new(Arc::clone(context.dir), base_offset);
     let parts = LogParts {
+        topic_id: context.topic_id,
         closed: Vec::new(),
         active: ActiveSegment::new(segment, context.wall_ms),
         next_offset: base_offset,
@@ -168,7 +203,17 @@ struct Loader<'a> {
     is_after_power_failure: bool,
     /// The progress counters of this recovery; `None` until a scan starts.
     progress: Option<Arc<Progress>>,
+    /// Whether the log had an entry in the manifest. If not, its offsets are from Kafka's checkpoints.
+    is_recorded: bool,
+    log_start_offset: i64,
+    /// The base offsets of the segments to salvage.
+    suspects: BTreeSet<i64>,
+    /// The segments that were salvaged, each with the base offset of the segment after it at that time.
+    salvaged: BTreeSet<(i64, Option<i64>)>,
 }
+
+/// Segments, each with the size of its `.log` file.
+type Segments = Vec<(Arc<Segment>, u64)>;
 
 /// The end of the last segment.
 struct Tail {
@@ -177,16 +222,43 @@ struct Tail {
 }
 
 impl Loader<'_> {
+    /// Lists the files, after salvaging the segments that are known to differ from the manifest.
+    fn list(&mut self) -> Result<(Vec<String>, Segments)> {
+        let LoadContext { files, dir, .. } = *self.context;
+        loop {
+            let names = temp_files::list(files, dir).map_err(reading)?;
+            self.adopt_deletions(&names)?;
+            let names = temp_files::clear(files, dir, names, &mut self.report.notes).map_err(reading)?;
+            self.has_copied_gaps = names.iter().any(|name| name == GAPS_FILE);
+            if self.restore_segment_files(&names).map_err(reading)? {
+                continue;
+            }
+            let segments = self.list_segments(&names).map_err(reading)?;
+            for (segment, size_bytes) in &segments {
+                if self
+                    .recorded_size(segment.base_offset())
+                    .is_some_and(|recorded| recorded != *size_bytes)
+                {
+                    self.suspects.insert(segment.base_offset());
+                }
+            }
+            if !self.salvage_suspects()? {
+                return Ok((names, segments));
+            }
+        }
+    }
+
+    fn may_have_lost_unsynced(&self) -> bool {
+        matches!(
+            self.context.last_shutdown,
+            LastShutdown::PowerFailed | LastShutdown::CleanEarlierBoot
+        )
+    }
+
     fn load(&mut self) -> Result<LogParts> {
-        let LoadContext {
-            files,
-            dir,
-            log_start_offset,
-            ..
-        } = *self.context;
-        let names = temp_files::clear(files, dir, &mut self.report.notes).map_err(reading)?;
-        self.has_copied_gaps = names.iter().any(|name| name == GAPS_FILE);
-        let mut segments = self.list_segments(&names).map_err(reading)?;
+        let LoadContext { files, dir, .. } = *self.context;
+        let (names, mut segments) = self.list()?;
+        let log_start_offset = self.log_start_offset;
         let mut is_unsure = self.context.last_shutdown != LastShutdown::Clean;
         let mut tail = None;
         if self.context.last_shutdown == LastShutdown::CleanEarlierBoot {
@@ -207,14 +279,20 @@ impl Loader<'_> {
         let mut tail = match tail {
             Some(tail) => tail,
             None => match self.open_last(&segments, is_unsure)? {
-                Some(tail) => tail,
+                Some(tail) if is_unsure || !self.is_recorded || tail.next_offset == self.durable_offset() => tail,
                 // The end of the log is inconsistent with a clean shutdown, so check it as after a crash.
-                None => self
+                _ => self
                     .open_last(&segments, true)?
                     .ok_or_else(|| reading(io::ErrorKind::InvalidData.into()))?,
             },
         };
         segments.pop();
+        self.check_tail(&tail)?;
+        if let Doubt::ProducersFrom(offset) = self.context.doubt {
+            let bases = segments.iter().map(|(segment, _)| segment.base_offset());
+            let bases = bases.chain([tail.active.base_offset()]);
+            checked_from = checked_from.min(bases.filter(|base| *base <= offset).max().unwrap_or(0));
+        }
         if tail.next_offset < log_start_offset {
             // Like Kafka, restart the log at the log start offset: everything below it is already deleted.
             self.report.notes.push(format!(
@@ -239,6 +317,7 @@ impl Loader<'_> {
             };
         }
         if tail.next_offset < self.context.recovery_point {
+            // The log has no entry in the manifest, so the checkpoint itself may be what is wrong.
             self.report.notes.push(format!(
                 "the log ends at {}, but everything below {} had been synced: the disk has lost it",
                 tail.next_offset, self.context.recovery_point
@@ -250,12 +329,33 @@ impl Loader<'_> {
         } else {
             names
         };
+        let contents = self.rules().contents;
+        let active = (Arc::clone(&tail.active.segment), u64::from(tail.active.size_bytes));
+        for (segment, size_bytes) in segments.iter().chain([&active]) {
+            if !self
+                .salvaged
+                .iter()
+                .any(|(base_offset, _)| *base_offset == segment.base_offset())
+            {
+                segment.set_unverified(*size_bytes);
+            }
+        }
         let closed: Vec<ClosedSegment> = segments
             .into_iter()
             .map(|(segment, size_bytes)| {
-                let index = file_name(segment.base_offset(), AbortedTxnRow::SUFFIX);
+                let entry = contents
+                    .closed
+                    .binary_search_by_key(&segment.base_offset(), |entry| entry.base_offset);
+                let entry = entry.ok().map(|number| contents.closed[number]);
+                if let Some(max) = entry
+                    .filter(|entry| entry.size_bytes == size_bytes)
+                    .and_then(|entry| entry.max_timestamp)
+                {
+                    segment.set_max_timestamp(max);
+                }
                 ClosedSegment {
-                    has_aborted: names.contains(&index),
+                    has_aborted: false,
+                    aborted_digest: 0,
                     segment,
                     size_bytes,
                     unsettled: None,
@@ -269,8 +369,25 @@ impl Loader<'_> {
         self.replay(&names, closed, tail, log_start_offset, checked_from)
     }
 
+    /// Checks that the log reaches its durable offset, and that the time index has not hidden the newest timestamp.
+    fn check_tail(&mut self, tail: &Tail) -> Result<()> {
+        let (base_offset, size_bytes) = (tail.active.base_offset(), u64::from(tail.active.size_bytes));
+        let durable_offset = self.durable_offset();
+        if tail.next_offset.max(self.log_start_offset) < durable_offset {
+            let reason = format!("it ends at offset {}, not at {durable_offset}", tail.next_offset);
+            return Err(self.suspect(base_offset, size_bytes, reason));
+        }
+        let entry = self.rules().contents.segment(base_offset);
+        let recorded = entry.filter(|entry| entry.end_offset <= tail.next_offset);
+        let max = recorded.and_then(|entry| entry.max_timestamp);
+        if max.is_some_and(|max| max.timestamp > tail.active.max_timestamp.timestamp) {
+            return Err(self.suspect(base_offset, size_bytes, "its time index is incomplete".to_owned()));
+        }
+        Ok(())
+    }
+
     /// Returns the segments (at least one) and the sizes of their `.log` files. Removes indexes that have no log file.
-    fn list_segments(&mut self, names: &[String]) -> io::Result<Vec<(Arc<Segment>, u64)>> {
+    fn list_segments(&mut self, names: &[String]) -> io::Result<Segments> {
         let LoadContext { files, dir, .. } = *self.context;
         let mut segments = BTreeMap::new();
         for name in names {
@@ -290,7 +407,7 @@ impl Loader<'_> {
             }
         }
         if segments.is_empty() {
-            let base_offset = self.context.log_start_offset;
+            let base_offset = self.log_start_offset;
             segments.insert(base_offset, (Segment::new(Arc::clone(dir), base_offset), 0));
         }
         Ok(segments.into_values().collect())
@@ -310,11 +427,18 @@ impl Loader<'_> {
         // Segments above the recovery point have no offset gaps, because this broker compacts only durable segments. A
         // gap means that the previous segment lost its last records.
         let may_have_gaps = self.context.may_have_gaps;
-        while let Some((segment, size_bytes)) = segments
-            .get(kept)
-            .cloned()
-            .filter(|(segment, _)| segment.base_offset() == next_offset || may_have_gaps)
-        {
+        let (durable_offset, rules) = (self.durable_offset(), self.rules());
+        while let Some((segment, size_bytes)) = segments.get(kept).cloned() {
+            let gap = next_offset..segment.base_offset();
+            let is_known_gap = gap.end <= durable_offset && rules.allows_gap(gap.clone());
+            if gap.start != gap.end && !may_have_gaps && !is_known_gap {
+                if next_offset >= durable_offset {
+                    break;
+                }
+                let (previous, size_bytes) = &segments[kept - 1];
+                let reason = format!("it ends at offset {next_offset}, not at {}", gap.end);
+                return Err(self.suspect(previous.base_offset(), *size_bytes, reason));
+            }
             kept += 1;
             next_offset = next_offset.max(segment.base_offset());
             if size_bytes == 0 {
@@ -376,8 +500,7 @@ impl Loader<'_> {
             }
         };
         let mut walk = Walk::new(&*file, position, size_bytes);
-        let may_have_gaps =
-            self.context.config.cleanup_policy.compact || self.context.may_have_gaps || self.has_copied_gaps;
+        let rules = self.rules();
         let (bad_at, reason, is_whole) = loop {
             match walk.next_batch() {
                 Ok(None) => {
@@ -387,8 +510,7 @@ impl Loader<'_> {
                 }
                 Ok(Some((position, batch))) => {
                     on_reached(position);
-                    let may_have_gaps = may_have_gaps || batch.next_offset() <= self.context.recovery_point;
-                    if let Some(reason) = misplaced(*batch, segment.base_offset(), next_offset, may_have_gaps) {
+                    if let Some(reason) = misplaced(*batch, segment.base_offset(), next_offset, &rules) {
                         break (position, reason, true);
                     }
                     if batch.magic() < MAGIC && old_magic != Some(batch.magic()) {
@@ -404,11 +526,9 @@ impl Loader<'_> {
         };
         self.report.scanned_bytes += size_bytes - position;
         let after_power_failure = self.context.last_shutdown != LastShutdown::ProcessDied;
-        let verdict = if after_power_failure && next_offset < self.context.recovery_point {
-            Verdict::Corrupt(format!(
-                "{reason}; everything below offset {} had been synced",
-                self.context.recovery_point
-            ))
+        let durable_offset = self.durable_offset().max(self.context.recovery_point);
+        let verdict = if next_offset < self.durable_offset() || (after_power_failure && next_offset < durable_offset) {
+            Verdict::Corrupt(format!("everything below offset {durable_offset} had been synced"))
         } else if is_whole && !after_power_failure {
             // An interrupted write cannot leave a batch with a valid checksum and a wrong offset.
             Verdict::Corrupt("its checksum is good".to_owned())
@@ -424,11 +544,7 @@ impl Loader<'_> {
             .map_err(reading)?
         };
         if let Verdict::Corrupt(evidence) = verdict {
-            return Err(Error::Corrupt {
-                file: format!("{}/{name}", self.context.topic_partition),
-                position: bad_at,
-                reason: format!("{reason}; {evidence}"),
-            });
+            return Err(self.suspect(segment.base_offset(), bad_at, format!("{reason}; {evidence}")));
         }
         if !self.is_after_power_failure {
             // Invalidate the torn batch's header before truncating. If this startup is interrupted before the
@@ -480,15 +596,9 @@ fn reading(source: io::Error) -> Error {
 }
 
 /// Returns why a batch with a valid checksum cannot be at this position, or `None` if it can.
-///
-/// The checksum does not cover the base offset, but offsets must be consecutive unless the topic is compacted. Gaps are
-/// also allowed below the recovery point, because the topic may have been compacted in the past.
-fn misplaced(batch: BatchHeader<'_>, base_offset: i64, next_offset: i64, may_have_gaps: bool) -> Option<String> {
-    let found = batch.base_offset();
-    // The header of a compressed v0 or v1 message holds only the last offset.
-    let may_have_gaps = may_have_gaps || batch.magic() < MAGIC;
-    if found < next_offset || (found > next_offset && !may_have_gaps) {
-        return Some(format!("base offset {found}, {next_offset} expected"));
+fn misplaced(batch: BatchHeader<'_>, base_offset: i64, next_offset: i64, rules: &Rules) -> Option<String> {
+    if let Some(reason) = rules.fault(batch, next_offset) {
+        return Some(reason);
     }
     if batch.last_offset_delta() < 0 || batch.last_offset() - base_offset > i64::from(i32::MAX) {
         return Some(format!(

@@ -25,7 +25,7 @@ use crate::offset_index::OffsetEntry;
 use crate::producer_state::ProducerState;
 use crate::segment::{Files, Segment, file_name, remove_if_there};
 use crate::time_index::TimeEntry;
-use crate::txn_index::AbortedTxnRow;
+use crate::txn_index::{self, AbortedTxnRow};
 use crate::walk::Walk;
 
 /// Writes the files of a log that is empty at `offset`, into a directory without segments.
@@ -94,6 +94,7 @@ pub fn write_recalled_segment(
         segment,
         size_bytes: content.len() as u64,
         has_aborted: !rows.is_empty(),
+        aborted_digest: txn_index::digest(0, rows.iter()),
         unsettled: None,
     })
 }

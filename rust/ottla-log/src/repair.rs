@@ -12,12 +12,12 @@ use crate::offset_index::OffsetEntry;
 use crate::segment::{Files, Segment, find_offset, parse_file_name, remove_if_there, write_whole};
 use crate::time_index::TimeEntry;
 use crate::txn_index::AbortedTxnRow;
-use crate::walk::Reach;
+use crate::walk::{Reach, Walk};
 
 const COPY_BYTES: usize = 1 << 20;
 
 /// Returns the base offsets of the segments in a directory, ascending.
-fn base_offsets(files: &Files, dir: &Path) -> io::Result<Vec<i64>> {
+pub(crate) fn base_offsets(files: &Files, dir: &Path) -> io::Result<Vec<i64>> {
     let mut found: Vec<i64> = files
         .fs
         .read_dir(dir)?
@@ -58,6 +58,30 @@ pub fn rewrite_unsynced(files: &Files, dir: &Path, recovery_point: i64) -> Resul
         Ok(())
     };
     rewrite().map_err(Error::storage("rewriting unsynced data"))
+}
+
+/// Returns the offset at which the records of a log would end after `truncate_at`. That is less than `offset` inside a
+/// batch, or after a gap.
+///
+/// # Errors
+/// `Storage`.
+pub fn end_after_truncation(files: &Files, dir: &Arc<Path>, offset: i64) -> Result<i64> {
+    let find = || {
+        let bases = base_offsets(files, dir)?;
+        let Some(&base_offset) = bases.iter().rfind(|base| **base <= offset) else {
+            return Ok(offset);
+        };
+        let segment = Segment::new(Arc::clone(dir), base_offset);
+        let file = files.fs.open(&segment.path("log"), OpenMode::Read)?;
+        let index = read_index::<OffsetEntry>(files, &segment)?.unwrap_or_default();
+        let from = u64::from(index.position_for(offset - 1 - base_offset));
+        let (mut walk, mut end_offset) = (Walk::new(&*file, from, file.size_bytes()?), base_offset);
+        while let Some((_, header)) = walk.next_header()?.filter(|(_, header)| header.last_offset() < offset) {
+            end_offset = header.next_offset();
+        }
+        Ok(end_offset)
+    };
+    find().map_err(Error::storage("truncating a log"))
 }
 
 /// Truncates a log to `offset`, or to the start of the batch that contains it. The segment that contains the offset is

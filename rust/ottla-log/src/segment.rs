@@ -5,8 +5,9 @@
 //! the log.
 
 use std::io::{self, IoSlice};
+use std::ops::Range;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 
 use ottla_record::batch::BatchHeader;
@@ -14,10 +15,11 @@ use ottla_record::batch::BatchHeader;
 use crate::cache::{Cache, Evict, Part, Slot};
 use crate::fs::{LogFile, LogFs, OpenMode};
 use crate::index::{IndexEntries, IndexEntry};
+use crate::integrity::Fault;
 use crate::locking::lock_partition;
 use crate::offset_index::OffsetEntry;
 use crate::time_index::TimeEntry;
-use crate::txn_index::AbortedTxnRow;
+use crate::txn_index::{self, AbortedTxnRow};
 use crate::walk::{Reach, Walk, WalkError};
 
 /// Suffix of files that the cleaner is writing.
@@ -67,6 +69,9 @@ pub struct Segment {
     is_retired: AtomicBool,
     /// Held during a sync of the log file. True once one has failed.
     has_sync_failed: Mutex<bool>,
+    /// The bytes from `unverified_from` to `unverified_end` were found on the disk, and have not been verified since.
+    unverified_from: AtomicU32,
+    unverified_end: AtomicU32,
 }
 
 fn suffix_bit(suffix: &str) -> u8 {
@@ -107,6 +112,8 @@ impl Segment {
             swap_names: AtomicU8::new(0),
             is_retired: AtomicBool::new(false),
             has_sync_failed: Mutex::new(false),
+            unverified_from: AtomicU32::new(0),
+            unverified_end: AtomicU32::new(0),
         })
     }
 
@@ -165,6 +172,26 @@ impl Segment {
     /// Returns the offset that the segment's first record has or would have had.
     pub fn base_offset(&self) -> i64 {
         self.base_offset
+    }
+
+    /// Marks the first `size_bytes` as not verified.
+    pub fn set_unverified(&self, size_bytes: u64) {
+        self.unverified_from.store(0, Ordering::Relaxed);
+        self.unverified_end.store(size_bytes as u32, Ordering::Relaxed);
+    }
+
+    /// Records that `bytes` were verified. Only a prefix of the file is remembered.
+    pub fn set_verified(&self, bytes: Range<u64>) {
+        if bytes.start <= u64::from(self.unverified_from.load(Ordering::Relaxed)) {
+            self.unverified_from.fetch_max(bytes.end as u32, Ordering::Relaxed);
+        }
+    }
+
+    /// Returns whether any of `bytes` must be verified before it is served.
+    pub fn is_unverified(&self, bytes: Range<u64>) -> bool {
+        let from = u64::from(self.unverified_from.load(Ordering::Relaxed));
+        let end = u64::from(self.unverified_end.load(Ordering::Relaxed));
+        bytes.start.max(from) < bytes.end.min(end)
     }
 
     /// Returns the partition's directory.
@@ -338,12 +365,17 @@ impl Segment {
         bytes.truncate(bytes.len() / AbortedTxnRow::SIZE_BYTES * AbortedTxnRow::SIZE_BYTES);
         match IndexEntries::<AbortedTxnRow>::from_bytes(bytes) {
             Some(rows) if rows.is_sane(self.base_offset) => Ok(rows.iter().collect()),
-            _ => {
-                let path = self.path(AbortedTxnRow::SUFFIX);
-                let reason = format!("the transaction index {} is corrupt", path.display());
-                Err(io::Error::new(io::ErrorKind::InvalidData, reason))
-            }
+            _ => Err(Fault::error(self.base_offset, AbortedTxnRow::SUFFIX, "is corrupt")),
         }
+    }
+
+    /// Like `aborted_rows`, for a complete file whose rows must have this digest.
+    pub fn verified_aborted_rows(&self, files: &Files, digest: u32) -> io::Result<Vec<AbortedTxnRow>> {
+        let rows = self.aborted_rows(files)?;
+        if txn_index::digest(0, rows.iter().copied()) != digest {
+            return Err(Fault::error(self.base_offset, AbortedTxnRow::SUFFIX, "has changed"));
+        }
+        Ok(rows)
     }
 
     /// Returns the greatest timestamp of a closed segment, from the last entry of its time index.
@@ -573,6 +605,31 @@ pub fn find_offset(
 ) -> Result<Option<u64>, WalkError> {
     let mut walk = Walk::within(reach, file, position, end);
     while let Some((position, header)) = walk.next_header()? {
+        if header.last_offset() >= offset {
+            return Ok(Some(position));
+        }
+    }
+    Ok(None)
+}
+
+/// Like `find_offset`, from a position that an index has for `offset`. Fails with a `Fault` if the batch there begins
+/// after `offset`, because a wrong entry would skip records.
+pub fn find_indexed_offset(
+    reach: Reach,
+    file: &dyn LogFile,
+    bytes: Range<u64>,
+    base_offset: i64,
+    offset: i64,
+) -> io::Result<Option<u64>> {
+    let mut walk = Walk::within(reach, file, bytes.start, bytes.end);
+    while let Some((position, header)) = walk.next_header()? {
+        if position == bytes.start && position > 0 && header.base_offset() > offset {
+            return Err(Fault::error(
+                base_offset,
+                OffsetEntry::SUFFIX,
+                "does not match the records",
+            ));
+        }
         if header.last_offset() >= offset {
             return Ok(Some(position));
         }

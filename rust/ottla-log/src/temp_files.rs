@@ -9,6 +9,7 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
+use crate::salvage::{self, FILLED, SALVAGED};
 use crate::segment::{CLEANED, Files, SWAP, parse_file_name};
 use crate::walk::Walk;
 
@@ -16,9 +17,25 @@ use crate::walk::Walk;
 pub(crate) const DELETED: &str = ".deleted";
 const TEMPORARY: &str = ".tmp";
 
-/// Removes temporary files, completes swaps, and returns the remaining file names.
-pub(crate) fn clear(files: &Files, dir: &Arc<Path>, notes: &mut Vec<String>) -> io::Result<Vec<String>> {
-    let mut names: BTreeSet<String> = files.fs.read_dir(dir)?.into_iter().map(|entry| entry.name).collect();
+/// Returns the names in a directory.
+pub(crate) fn list(files: &Files, dir: &Path) -> io::Result<BTreeSet<String>> {
+    Ok(files.fs.read_dir(dir)?.into_iter().map(|entry| entry.name).collect())
+}
+
+/// Removes temporary files and completes swaps. `names` are the directory's files. Returns the remaining ones.
+pub(crate) fn clear(
+    files: &Files,
+    dir: &Arc<Path>,
+    mut names: BTreeSet<String>,
+    notes: &mut Vec<String>,
+) -> io::Result<Vec<String>> {
+    for name in names.clone() {
+        if let Some((base_offset, suffix @ (SALVAGED | FILLED))) = parse_file_name(&name) {
+            salvage::finish_replacing(&*files.fs, dir, base_offset, suffix)?;
+            notes.push(format!("{name} was swapped in"));
+            names = list(files, dir)?;
+        }
+    }
     let remove = |name: &str| files.fs.remove_file(&dir.join(name));
     let first_cleaned = names.iter().filter_map(|name| base_of(name, CLEANED)).min();
     let mut swaps = Vec::new();

@@ -17,6 +17,13 @@ pub struct AbortedTxnRow {
     pub last_stable_offset: i64,
 }
 
+/// Adds rows to a checksum of the rows before them. The file has none, so the manifest keeps it. That of no rows is 0.
+pub fn digest(before: u32, rows: impl IntoIterator<Item = AbortedTxnRow>) -> u32 {
+    let mut bytes = Vec::new();
+    rows.into_iter().for_each(|row| row.encode(&mut bytes));
+    crc32c::crc32c_append(before, &bytes)
+}
+
 impl IndexEntry for AbortedTxnRow {
     const SIZE_BYTES: usize = 34;
     const SUFFIX: &'static str = "txnindex";

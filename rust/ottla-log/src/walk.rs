@@ -67,6 +67,8 @@ pub enum Reach {
 #[derive(Debug)]
 pub struct Walk<'f> {
     reach: Reach,
+    /// Whether reads leave the page cache as it was.
+    is_uncached: bool,
     file: &'f dyn LogFile,
     position: u64,
     end: u64,
@@ -82,11 +84,20 @@ impl<'f> Walk<'f> {
         Self::within(Reach::Disk, file, position, end)
     }
 
+    /// Like `new`, for a file that was opened only for this scan. See `LogFile::read_uncached_at`.
+    pub fn uncached(file: &'f dyn LogFile, position: u64, end: u64) -> Self {
+        Self {
+            is_uncached: true,
+            ..Self::new(file, position, end)
+        }
+    }
+
     /// Like `new`, but `reach` selects whether reads may block. With `Reach::Memory`, reading data that is not in the
     /// page cache fails with `WouldBlock`.
     pub fn within(reach: Reach, file: &'f dyn LogFile, position: u64, end: u64) -> Self {
         Self {
             reach,
+            is_uncached: false,
             file,
             position,
             end,
@@ -156,6 +167,7 @@ impl<'f> Walk<'f> {
         }
         self.buffer.resize(needed.max(chunk_bytes).min(left), 0);
         let read = match self.reach {
+            Reach::Disk if self.is_uncached => self.file.read_uncached_at(&mut self.buffer, self.position)?,
             Reach::Disk => self.file.read_at(&mut self.buffer, self.position)?,
             Reach::Memory => {
                 let read = self.file.read_cached_at(&mut self.buffer, self.position);

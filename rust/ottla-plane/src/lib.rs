@@ -17,4 +17,5 @@ pub mod partition;
 pub mod partition_table;
 pub mod placement;
 pub mod replication;
+pub mod scrub;
 pub mod session;

@@ -97,6 +97,11 @@ impl LogCleaner {
         let Some((candidate, partition)) = best else {
             return Ok(None);
         };
+        // The cleaner does not check base offsets or indexes, and its output would make a loss look intended.
+        let verified = partition.verify_unverified(0..candidate.end_offset);
+        if self.unless_interrupted(partition, verified)? != Some(false) {
+            return Ok(None);
+        }
         let Some(plan) = self.unless_interrupted(partition, partition.plan_cleaning(&candidate, wall_ms))? else {
             return Ok(None);
         };
@@ -159,11 +164,16 @@ impl LogCleaner {
                 Ok(CleanProgress::Working { moved_bytes })
             }
             Err(error) => {
-                if let Error::Corrupt { .. } = &error {
-                    let reason = (partition.topic_id(), error.to_string());
-                    self.uncleanable.insert(topic_partition.clone(), reason);
-                }
+                let segment = job.current_segment().cloned();
                 let abandoned = job.abandon(files);
+                if let Error::Corrupt { .. } = &error {
+                    // Cleaning resumes once the corrupt range is repaired. Invalid records in an intact batch stay.
+                    let found = segment.map(|segment| partition.verify(segment.base_offset()));
+                    if !matches!(found, Some(Ok(true))) {
+                        let reason = (partition.topic_id(), error.to_string());
+                        self.uncleanable.insert(topic_partition.clone(), reason);
+                    }
+                }
                 if partition.is_online() {
                     abandoned.map_err(Error::storage("removing the cleaner's temporary files"))?;
                     Err(error)

@@ -7,6 +7,7 @@
 mod batches;
 mod changes;
 mod commit_gate;
+mod corruption;
 mod follower;
 mod followers;
 mod interest;
@@ -116,8 +117,12 @@ struct State {
     cut: Option<LostTail>,
     /// When unsynced records were first seen, in monotonic ms, for `flush.ms`.
     unsynced_since_ms: Option<i64>,
-    /// (segment base offset, byte position) of the last reported corruption.
-    reported_corruption: Option<(i64, u64)>,
+    /// The end of the last gap between segments that was reported.
+    reported_gap: Option<i64>,
+    /// The offsets that were below the high watermark before this startup, and were not synced.
+    lost_range: Option<Box<std::ops::Range<i64>>>,
+    /// A recent time in Unix ms, for a recovery that a read starts.
+    wall_ms: i64,
     /// When idle producers were last checked for expiration, in monotonic ms.
     producers_checked_ms: Option<i64>,
     /// `None` if the last recovery had nothing to report.
@@ -559,6 +564,10 @@ impl Partition {
         let mut state = lock(&self.state);
         if state.status != Status::Online {
             return;
+        }
+        state.wall_ms = wall_ms;
+        if state.log.next_offset > 0 && !state.is_diskless() {
+            self.dir.queue.record_soon(&self.topic_partition);
         }
         if state.log.messages_since_sync() == 0 {
             state.unsynced_since_ms = None;

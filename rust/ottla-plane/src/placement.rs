@@ -44,7 +44,16 @@ impl Placement {
     ) -> Result<(Arc<Partition>, usize), Error> {
         let topic_partition = &options.topic_partition;
         let holds = |dir: &Arc<LogDir>| dir.contains(topic_partition);
-        if let Some(log_dir) = log_dirs.iter().position(holds) {
+        let has_lost = |dir: &Arc<LogDir>| dir.inventory.is_missing(topic_partition, options.topic_id);
+        if let Some(log_dir) = log_dirs
+            .iter()
+            .position(holds)
+            .or_else(|| log_dirs.iter().position(has_lost))
+        {
+            // An operator may have moved the directory, or a crash may have interrupted a move.
+            for (_, other) in log_dirs.iter().enumerate().filter(|(other, _)| *other != log_dir) {
+                other.inventory.drop_missing(topic_partition);
+            }
             let _in_progress = self.begin(options.id, log_dir, wall_ms);
             return Ok((Partition::open(&log_dirs[log_dir], options.clone(), wall_ms)?, log_dir));
         }

@@ -494,6 +494,20 @@ impl DataPlane {
         })
     }
 
+    fn corrupt_partitions(&self) -> Vec<(String, i32)> {
+        let names = self.log_dirs.iter().flat_map(|dir| dir.inventory.corrupt_logs());
+        names.map(|name| (name.topic.to_string(), name.partition)).collect()
+    }
+
+    fn recorded_topic_id(&self, log_dir: usize, topic: &str, partition: i32) -> PyResult<Option<[u8; 16]>> {
+        let name = TopicPartition {
+            topic: Arc::from(topic),
+            partition,
+        };
+        let recorded = self.log_dir(log_dir)?.inventory.recorded_topic_id(&name);
+        Ok(recorded.filter(|id| !id.is_zero()).map(|id| id.0))
+    }
+
     fn warnings(&self) -> Vec<String> {
         let warnings = self.log_dirs.iter().flat_map(|dir| dir.drain_warnings());
         warnings.chain(self.fetchers.warnings()).collect()

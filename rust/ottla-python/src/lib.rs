@@ -69,7 +69,7 @@ mod _native {
     #[pymodule_export]
     use crate::json::JsonEncoder;
     #[pymodule_export]
-    use crate::maintenance::LogMaintenance;
+    use crate::maintenance::{LogMaintenance, LogScrubber, RecordedLog, recorded_logs};
     #[pymodule_export]
     use crate::messages::MessageCodec;
     #[pymodule_export]
@@ -77,7 +77,7 @@ mod _native {
     #[pymodule_export]
     use crate::moving::LogMove;
     #[pymodule_export]
-    use crate::partition::{Partition, PartitionOffsets, PendingAppend};
+    use crate::partition::{CorruptRange, Partition, PartitionOffsets, PendingAppend};
     #[pymodule_export]
     use crate::producing::{PendingBatch, RecordAccumulator};
     #[pymodule_export]

@@ -1,12 +1,17 @@
-//! `LogMaintenance`: runs retention and compaction for one log directory. A worker thread calls it.
+//! `LogMaintenance`: runs retention and compaction for one log directory, and `LogScrubber` verifies it. Worker
+//! threads call them.
 
+use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use ottla_io::Plane;
 use ottla_log::log_dir::LogDir;
+use ottla_log::manifest;
+use ottla_log::real_fs::RealFs;
 use ottla_plane::data_plane::{DataPlane as Core, Now};
 use ottla_plane::log_cleaner::{CleanProgress, CleanStats, LogCleaner};
 use ottla_plane::partition::Partition;
+use ottla_plane::scrub::Scrubber;
 use pyo3::exceptions::PyIndexError;
 use pyo3::prelude::*;
 use pyo3::types::PyDict;
@@ -110,6 +115,74 @@ impl LogMaintenance {
                 .collect()
         })
     }
+}
+
+#[pyclass(frozen, module = "ottla._native")]
+pub struct LogScrubber {
+    plane: Arc<Plane>,
+    scrubber: Mutex<Scrubber>,
+}
+
+#[pymethods]
+impl LogScrubber {
+    #[new]
+    fn new(plane: &DataPlane, log_dir: usize) -> PyResult<Self> {
+        let dir = plane.log_dirs.get(log_dir);
+        let dir = dir.ok_or_else(|| PyIndexError::new_err("no such log directory"))?;
+        Ok(Self {
+            plane: Arc::clone(&plane.plane),
+            scrubber: Mutex::new(Scrubber::new(dir)),
+        })
+    }
+
+    fn begin(&self, py: Python<'_>) -> u64 {
+        let partitions = locked(py, &self.plane, |all| {
+            let entries = all.core.partitions();
+            entries.map(|(_, entry)| Arc::clone(&entry.partition)).collect()
+        });
+        py.detach(|| {
+            self.scrubber
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner)
+                .begin(partitions)
+        })
+    }
+
+    fn step(&self, py: Python<'_>, budget_bytes: u64) -> (u64, u64, bool) {
+        let step = py.detach(|| {
+            self.scrubber
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner)
+                .step(budget_bytes)
+        });
+        (step.verified_bytes, step.cost_bytes, step.is_finished)
+    }
+}
+
+#[pyclass(frozen, get_all, module = "ottla._native")]
+pub struct RecordedLog {
+    name: String,
+    segments: Vec<(i64, u64, bool)>,
+    corrupt_ranges: Vec<(i64, i64, String)>,
+    gaps_below: i64,
+}
+
+#[pyfunction]
+#[allow(clippy::needless_pass_by_value)] // Python passes owned values
+pub fn recorded_logs(py: Python<'_>, data_dir: PathBuf) -> PyResult<Vec<RecordedLog>> {
+    let logs = py.detach(|| manifest::recorded_logs(&RealFs, &data_dir))?;
+    let convert = |log: manifest::RecordedLog| {
+        let ranges = log.corrupt_ranges.into_iter();
+        RecordedLog {
+            name: log.name,
+            segments: log.segments,
+            corrupt_ranges: ranges
+                .map(|range| (range.first_offset, range.end_offset, range.reason))
+                .collect(),
+            gaps_below: log.gaps_below,
+        }
+    };
+    Ok(logs.into_iter().map(convert).collect())
 }
 
 fn describe<'py>(py: Python<'py>, stats: &CleanStats) -> PyResult<Bound<'py, PyDict>> {

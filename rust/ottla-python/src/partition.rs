@@ -50,6 +50,21 @@ pub struct PartitionOffsets {
     leader_epoch: i32,
 }
 
+#[pyclass(frozen, get_all, eq, module = "ottla._native")]
+#[derive(Debug, PartialEq, Eq)]
+pub struct CorruptRange {
+    first_offset: i64,
+    end_offset: i64,
+    reason: String,
+}
+
+#[pymethods]
+impl CorruptRange {
+    fn __repr__(&self) -> String {
+        format!("{self:?}")
+    }
+}
+
 fn log_end((leader_epoch, offset): (i32, i64)) -> LogEnd {
     LogEnd { leader_epoch, offset }
 }
@@ -382,6 +397,31 @@ impl Partition {
     fn size_from(&self, py: Python<'_>, offset: i64) -> PyResult<(i64, u64)> {
         let measured = py.detach(|| self.core.size_from(offset));
         measured.map_err(|error| into_py(py, &error))
+    }
+
+    fn corrupt_ranges(&self) -> Vec<CorruptRange> {
+        let ranges = self.core.corrupt_ranges().into_iter();
+        let convert = |range: ottla_log::manifest::CorruptRange| CorruptRange {
+            first_offset: range.first_offset,
+            end_offset: range.end_offset,
+            reason: range.reason,
+        };
+        ranges.map(convert).collect()
+    }
+
+    fn verify(&self, py: Python<'_>, offset: i64) -> PyResult<bool> {
+        py.detach(|| self.core.verify(offset))
+            .map_err(|error| into_py(py, &error))
+    }
+
+    #[pyo3(signature = (first_offset, end_offset, batches, *, wall_ms))]
+    fn fill(&self, py: Python<'_>, first_offset: i64, end_offset: i64, batches: &[u8], wall_ms: i64) -> PyResult<bool> {
+        let filled = py.detach(|| self.core.fill(first_offset..end_offset, batches, wall_ms));
+        filled.map_err(|error| into_py(py, &error))
+    }
+
+    fn lost_range(&self) -> Option<(i64, i64)> {
+        self.core.lost_range().map(|range| (range.start, range.end))
     }
 
     fn take_lost_tail(&self) -> Option<(i64, bool)> {

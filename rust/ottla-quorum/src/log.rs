@@ -15,6 +15,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use ottla_log::fs::{LogFile, LogFs, OpenMode};
+use ottla_record::batch::BatchHeader;
 
 use crate::error::QuorumError;
 use crate::snapshot::{self, SnapshotId, SnapshotMeta};
@@ -86,12 +87,34 @@ pub struct JobDone {
     pub(crate) loaded: Option<(SnapshotId, Bytes)>,
 }
 
-/// Reads `recovery-point`: an i64 offset and its CRC-32C.
-pub(crate) fn read_recovery_point(fs: &dyn LogFs, dir: &Path) -> Result<Option<i64>, QuorumError> {
+/// The content of `recovery-point`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct RecoveryPoint {
+    pub offset: i64,
+    /// The epoch of the batch that ends at the offset, if it is known. No checksum of the batch covers it, and a voter
+    /// whose last epoch is too high would win an election with a log that lacks committed records.
+    pub epoch: Option<i32>,
+}
+
+impl RecoveryPoint {
+    /// Encodes `offset i64, epoch i32` and their CRC-32C.
+    fn encode(self) -> Vec<u8> {
+        let fields = [&self.offset.to_be_bytes()[..], &self.epoch.unwrap_or(-1).to_be_bytes()].concat();
+        [&fields[..], &crc32c::crc32c(&fields).to_be_bytes()].concat()
+    }
+
+    fn decode(bytes: &[u8]) -> Option<Self> {
+        let (offset, rest) = bytes.split_first_chunk()?;
+        let (offset, epoch) = (i64::from_be_bytes(*offset), i32::from_be_bytes(*rest.first_chunk()?));
+        let epoch = (epoch >= 0).then_some(epoch);
+        Some(Self { offset, epoch }).filter(|point| point.encode() == bytes)
+    }
+}
+
+/// Reads `recovery-point`. Returns `None` if it is missing or corrupt.
+pub(crate) fn read_recovery_point(fs: &dyn LogFs, dir: &Path) -> Result<Option<RecoveryPoint>, QuorumError> {
     match fs.read(&dir.join(RECOVERY_POINT_FILE)) {
-        Ok(bytes) => Ok(bytes.split_first_chunk::<8>().and_then(|(offset, crc)| {
-            (crc == crc32c::crc32c(offset).to_be_bytes()).then_some(i64::from_be_bytes(*offset))
-        })),
+        Ok(bytes) => Ok(RecoveryPoint::decode(&bytes)),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
         Err(error) => Err(QuorumError::storage("reading the recovery point")(error)),
     }
@@ -108,17 +131,20 @@ pub struct LogWriter {
     names_unsynced: bool,
     recovery_file: Arc<dyn LogFile>,
     recovery_point: i64,
+    /// The end offset and the epoch of the last batch, unless the log was truncated or replaced since.
+    last_batch: Option<(i64, i32)>,
     jobs_since_sync: u32,
     failed: Option<String>,
 }
 
 impl LogWriter {
-    /// Creates a writer for a recovered directory whose log ends at `end_offset` and was synced up to `known`.
+    /// Creates a writer for a recovered directory whose log ends at `end_offset` in `last_epoch`, and was synced up to
+    /// `known`.
     pub(crate) fn new(
         fs: Arc<dyn LogFs>,
         dir: &Path,
         voters: Vec<i32>,
-        end_offset: i64,
+        (end_offset, last_epoch): (i64, Option<i32>),
         known: Option<i64>,
         last_segment: Option<i64>,
     ) -> Result<Self, QuorumError> {
@@ -134,6 +160,7 @@ impl LogWriter {
             names_unsynced: false,
             recovery_file,
             recovery_point: known.unwrap_or(-1),
+            last_batch: last_epoch.map(|epoch| (end_offset, epoch)),
             jobs_since_sync: 0,
             failed: None,
         };
@@ -180,6 +207,7 @@ impl LogWriter {
                     end_offset: end,
                     removed,
                 } => {
+                    self.last_batch = None;
                     self.truncate(*segment, *position, *end, removed)?;
                     end_offset = Some(*end);
                 }
@@ -190,6 +218,8 @@ impl LogWriter {
                     end_offset: end,
                 } => {
                     self.append(*segment, *position, batches)?;
+                    let last = batches.last().and_then(|batch| BatchHeader::parse(batch).ok());
+                    self.last_batch = last.map(|header| (*end, header.partition_leader_epoch()));
                     end_offset = Some(*end);
                 }
                 Op::WriteSnapshot { meta, records } => {
@@ -213,6 +243,7 @@ impl LogWriter {
                     snapshots,
                 } => {
                     // The log is being discarded: from here on it may be missing, or not match the newest snapshot.
+                    self.last_batch = None;
                     self.set_recovery_point(0, true)?;
                     snapshot::write(&*self.fs, &self.dir, *id, file)?;
                     self.delete(segments, snapshots)?;
@@ -335,10 +366,11 @@ impl LogWriter {
 
     fn set_recovery_point(&mut self, offset: i64, durable: bool) -> Result<(), QuorumError> {
         let doing = "writing the recovery point";
-        let mut bytes = [0; 12];
-        bytes[..8].copy_from_slice(&offset.to_be_bytes());
-        let crc = crc32c::crc32c(&bytes[..8]);
-        bytes[8..].copy_from_slice(&crc.to_be_bytes());
+        let epoch = self
+            .last_batch
+            .filter(|(end, _)| *end == offset)
+            .map(|(_, epoch)| epoch);
+        let bytes = RecoveryPoint { offset, epoch }.encode();
         self.recovery_file
             .write_all_at(&[IoSlice::new(&bytes)], 0)
             .map_err(QuorumError::storage(doing))?;

@@ -125,7 +125,7 @@ impl Quorum {
             Arc::clone(&fs),
             dir,
             config.voters.clone(),
-            end_offset,
+            (end_offset, found.table.rows.back().map(|row| row.epoch)),
             found.recovery_point,
             found.table.segments.back().map(|segment| segment.base_offset),
         )?;

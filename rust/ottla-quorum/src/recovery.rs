@@ -79,6 +79,8 @@ struct Recovery<'a> {
     cached_bytes: usize,
     /// The recovery point, or 0 if there is none and nothing is known to be synced.
     synced_end: i64,
+    /// The epoch of the batch that ends at the recovery point, if it is known.
+    synced_epoch: Option<i32>,
     /// Another program wrote the log: there is no recovery point.
     is_foreign: bool,
     replacing: bool,
@@ -117,7 +119,8 @@ pub(crate) fn recover(fs: &dyn LogFs, dir: &Path, cached_bytes: usize) -> Result
     }
     snapshots.sort_unstable();
     segments.sort_unstable();
-    let recovery_point = read_recovery_point(fs, dir)?;
+    let recorded = read_recovery_point(fs, dir)?;
+    let recovery_point = recorded.map(|point| point.offset);
     if recovery_point.is_none() {
         // The directory may be new, and its files are not durable until the parent directory is synced.
         let parent = dir
@@ -131,6 +134,7 @@ pub(crate) fn recover(fs: &dyn LogFs, dir: &Path, cached_bytes: usize) -> Result
         dir,
         cached_bytes,
         synced_end: recovery_point.unwrap_or(0),
+        synced_epoch: recorded.and_then(|point| point.epoch),
         is_foreign: recovery_point.is_none(),
         replacing: recovery_point == Some(0) && !snapshots.is_empty(),
         snapshot_end: 0,
@@ -290,6 +294,12 @@ impl Recovery<'_> {
         let before = self.table.rows.back().map_or(0, |row| row.epoch);
         if epoch < before {
             return Err(format!("epoch {epoch} after epoch {before}"));
+        }
+        if let Some(synced) = self
+            .synced_epoch
+            .filter(|synced| view.next_offset() == self.synced_end && *synced != epoch)
+        {
+            return Err(format!("epoch {epoch}, expected {synced}"));
         }
         let size_bytes = view.size_bytes();
         let row = Row {

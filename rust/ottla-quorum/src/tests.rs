@@ -294,6 +294,24 @@ fn corruption_in_the_middle_is_rejected_and_reported() {
 }
 
 #[test]
+fn a_raised_epoch_in_the_last_batch_is_rejected() {
+    let dir = Dir::new("epoch");
+    let mut lone = Lone::open(&dir.0);
+    lone.propose(&["a"]);
+    drop(lone);
+    let log = file(&dir.0, "00000000000000000000.log");
+    log.write_all_at(&[std::io::IoSlice::new(&[1])], 91 + 14).unwrap();
+    let error = Lone::try_open(&dir.0, &QuorumConfig::new(1, vec![1]))
+        .err()
+        .unwrap()
+        .to_string();
+    assert!(
+        error.contains("corrupt at byte 91") && error.contains("epoch 257, expected 1"),
+        "{error}"
+    );
+}
+
+#[test]
 fn only_a_torn_write_is_truncated_from_a_foreign_log() {
     let dir = Dir::new("foreign");
     let mut lone = Lone::open(&dir.0);

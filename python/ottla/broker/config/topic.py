@@ -28,6 +28,7 @@ from ottla._config.definition import (
     unique_list,
 )
 from ottla._config.reader import read
+from ottla.broker.config.lost_offsets import ACCEPT_LOST_OFFSETS, LOST_OFFSETS
 
 _THROTTLED = re.compile(r"[0-9]+:[0-9]+\Z")
 _HOUR_MS: Final = 3_600_000
@@ -380,6 +381,15 @@ TOPIC_KEYS: Final[Mapping[str, ConfigKey]] = by_name(
             "false",
             "Whether the topic has one replica, and records are acknowledged when they are in the bucket.",
             internal=True,  # Kafka lacks this key, so it is described only where it is set
+        ),
+        dynamic_key(
+            ACCEPT_LOST_OFFSETS,
+            LIST,
+            "",
+            "Corrupt offsets that count as lost, as partition:first-last. Readers then skip them, and no replica "
+            "copies them any more. Intact records are never affected.",
+            valid=LOST_OFFSETS,
+            internal=True,
         ),
         dynamic_key(
             "ottla.backup.enable",

@@ -27,6 +27,8 @@ VERSIONS: Final = ("0", "1")
 EARLY_DIRECTORY_ID: Final = Path(METADATA_PARTITION) / "directory-id"
 """Holds the id of an unformatted metadata directory until `meta.properties` can be written."""
 LOCK: Final = ".lock"
+MANIFEST: Final = "log-manifest"
+"""Exists in a log directory once a partition has had records there."""
 SECURITY: Final = "security"
 """The subdirectory for the keys and passwords of `ottla serve --secure`. It may exist before formatting."""
 UNFINISHED: Final = "restore-unfinished"
@@ -284,6 +286,20 @@ def _check_metadata_location(metadata_dir: str, read: Mapping[str, Mapping[str, 
             raise InvalidDataDirectory(f"{problem}: check the order of log.dirs, and metadata.log.dir")
     if read and metadata_dir not in read:
         raise InvalidDataDirectory(f"{metadata_dir} should hold the metadata but is empty: is its disk mounted?")
+
+
+def check_has_metadata(metadata_dir: str, log_dirs: Sequence[str]) -> None:
+    """Raise `InvalidDataDirectory` if a single node has records, but no metadata log. Blocking.
+
+    It would start without any topic, and rename all partitions as strays. A node of a cluster gets the metadata again.
+    """
+    directory = Path(metadata_dir, METADATA_PARTITION)
+    used = next((path for path in log_dirs if os.path.exists(Path(path, MANIFEST))), None)
+    if used is not None and not any(directory.glob("*.log")) and not any(directory.glob("*.checkpoint")):
+        raise InvalidDataDirectory(
+            f"{directory} has no metadata log, but {used} has records: restore that directory from a backup. "
+            "`ottla dump --records` still prints the records"
+        )
 
 
 def _node_id(stored: str | None, configured: int | None, default: int) -> int:

@@ -8,12 +8,12 @@ from __future__ import annotations
 
 import base64
 import contextlib
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
-    from ottla._native import LogDirInfo
+    from ottla._native import DataPlane
 
 PARTITION_METADATA: Final = "partition.metadata"
 _read_text: Final = Path.read_text
@@ -28,13 +28,18 @@ class PartitionInventory:
         self._held = held
 
     @classmethod
-    def scan(cls, log_dirs: Sequence[LogDirInfo]) -> PartitionInventory:
+    def scan(cls, plane: DataPlane) -> PartitionInventory:
         """List the partitions, and read their topic ids if there are several directories. Blocking."""
         held: dict[tuple[str, int], dict[str, bytes | None]] = {}
-        for log_dir in log_dirs:
+        log_dirs = plane.log_dirs()
+        for index, log_dir in enumerate(log_dirs):
             path = log_dir["path"]
             for at in log_dir["partitions"]:
-                held.setdefault(at, {})[path] = _stored_topic_id(path, *at) if len(log_dirs) > 1 else None
+                topic_id = None
+                if len(log_dirs) > 1:
+                    # The manifest has a checksum, and `partition.metadata` has none.
+                    topic_id = plane.recorded_topic_id(index, *at) or _stored_topic_id(path, *at)
+                held.setdefault(at, {})[path] = topic_id
         return cls(held)
 
     def holds(self, topic: str, partition: int, topic_id: bytes) -> bool:

@@ -19,6 +19,7 @@ from ottla.errors import KafkaError
 if TYPE_CHECKING:
     from ottla._native import DataPlane, LogMaintenance
     from ottla.broker.config import BrokerConfig
+    from ottla.broker.storage.corruption import CorruptionWatch
     from ottla.broker.storage.directories import DirectoryAssignments
 
 log = EventLog("logs")
@@ -63,6 +64,7 @@ async def maintain_logs(
     on_log_start: Callable[[str, int], None],
     on_log_recovered: Callable[[str, int, int], None],
     assignments: DirectoryAssignments,
+    corruption: CorruptionWatch,
     before_retention: Callable[[], Awaitable[None]] | None = None,
 ) -> None:
     """Maintain the logs of all partitions, until cancelled.
@@ -74,12 +76,15 @@ async def maintain_logs(
         on_log_start: Called for partitions whose log start offset was advanced by retention.
         on_log_recovered: Called with the high watermark for partitions that were offline and may have been truncated.
         assignments: Notified when logs go offline and when they recover, and when directories are full.
+        corruption: Checked once per tick.
         before_retention: Awaited before each retention check.
     """
     from ottla._native import LogMaintenance
 
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(_tick, plane, nursery, partial(_recover_log, plane, on_log_recovered, assignments))
+        nursery.start_soon(
+            _tick, plane, nursery, corruption, partial(_recover_log, plane, on_log_recovered, assignments)
+        )
         nursery.start_soon(_report_full_dirs, plane, assignments)
         for log_dir in range(len(plane.log_dirs())):
             maintenance = LogMaintenance(plane, log_dir, dedupe_buffer_bytes=settings().cleaner_dedupe_buffer_bytes)
@@ -109,8 +114,14 @@ async def log_recovery_progress(plane: DataPlane) -> None:
         known = {(topic, partition) for topic, partition, _, _ in recovering}
 
 
-async def _tick(plane: DataPlane, nursery: trio.Nursery, recover_log: Callable[[str, int], Awaitable[None]]) -> None:
+async def _tick(
+    plane: DataPlane,
+    nursery: trio.Nursery,
+    corruption: CorruptionWatch,
+    recover_log: Callable[[str, int], Awaitable[None]],
+) -> None:
     full: set[str] = set()
+    corruption.check(nursery)
     while True:
         await trio.sleep(TICK_S)
         plane.tick(now_ms(), wall_ms())
@@ -120,6 +131,7 @@ async def _tick(plane: DataPlane, nursery: trio.Nursery, recover_log: Callable[[
         for path in sorted(full_before - full):
             log.info("log_dir_has_space", log_dir=path)
         log_warnings(plane)
+        corruption.check(nursery)
         for topic, partition, reason in plane.take_offline():
             log.error("log_offline", topic=topic, partition=partition, reason=reason)
             nursery.start_soon(recover_log, topic, partition)

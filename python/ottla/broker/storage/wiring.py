@@ -15,12 +15,14 @@ from ottla.broker.metadata.core.history import first_producer_id
 from ottla.broker.metadata.lifecycle import BrokerLifecycle
 from ottla.broker.metadata.runtime import MetadataPublisher
 from ottla.broker.network.handlers import Handlers
+from ottla.broker.storage.corruption import CorruptionWatch
 from ottla.broker.storage.data_dirs import DataDirs, check_fork_id
 from ottla.broker.storage.directories import DirectoryAssignments
 from ottla.broker.storage.log_moves import LogMoves
 from ottla.broker.storage.partition_inventory import PartitionInventory
 from ottla.broker.storage.report import StorageReport
 from ottla.broker.storage.runtime import MaintenanceSettings, maintain_logs
+from ottla.broker.storage.scrub import Scrub
 from ottla.broker.storage.strays import StrayCounts, rename_strays
 from ottla.broker.threads import in_thread
 
@@ -59,6 +61,10 @@ class Storage:
         )
         self.strays = StrayCounts(log_dirs)
         self.report = StorageReport()
+        self._corruption = CorruptionWatch(plane, metadata)
+        self.on_corruption_changed = self._corruption.on_changed
+        self._scrub = Scrub(plane, len(log_dirs), lambda: metadata.broker_config)
+        self.report.scrub = self._scrub.progress
         self.moves = LogMoves(
             plane, log_dirs, config=lambda: metadata.broker_config, on_moved=self.assignments.on_moved
         )
@@ -101,9 +107,10 @@ class Storage:
         await in_thread(check)
 
     def start_maintenance(self, services: trio.Nursery, on_log_recovered: Callable[[str, int, int], None]) -> None:
-        """Start retention, compaction, checkpoints and recovery. For `on_log_recovered` see `maintain_logs`."""
-        for log_dir in self.strays.by_log_dir:
+        """Start retention, compaction, checkpoints, recovery and the scrub. See `maintain_logs`."""
+        for index, log_dir in enumerate(self.strays.by_log_dir):
             services.start_soon(self.strays.run, log_dir)
+            services.start_soon(self._scrub.run, index)
         services.start_soon(
             maintain_logs,
             self._plane,
@@ -111,5 +118,6 @@ class Storage:
             self._on_log_start,
             on_log_recovered,
             self.assignments,
+            self._corruption,
             self.before_retention,
         )

@@ -37,7 +37,13 @@ from ottla.project.model import TopicEntry
 ALLOW_OPTION: Final = "--allow-data-loss"
 _MISSPELLED: Final = 0.8
 """The similarity to a known topic from which an unknown one is an error."""
-_MANAGED: Final = (".throttled.replicas", "ottla.backup.enable", "diskless.enable", "remote.storage.enable")
+_MANAGED: Final = (
+    ".throttled.replicas",
+    "ottla.accept.lost.offsets",
+    "ottla.backup.enable",
+    "diskless.enable",
+    "remote.storage.enable",
+)
 """The endings of topic settings that the brokers or other commands set."""
 
 

@@ -35,7 +35,7 @@ use crate::index::{IndexEntries, IndexEntry};
 use crate::offset_index::OffsetEntry;
 use crate::segment::{CLEANED, Files, IndexBuilder, Segment, file_name};
 use crate::time_index::TimeEntry;
-use crate::txn_index::AbortedTxnRow;
+use crate::txn_index::{self, AbortedTxnRow};
 use crate::walk::{Walk, WalkError};
 
 /// Cleaned batches are written in chunks of about this size.
@@ -204,6 +204,16 @@ impl CleanJob {
                 return Ok(step);
             }
         }
+    }
+
+    /// Returns the segment that the round is reading, which is the one at fault after an error.
+    pub fn current_segment(&self) -> Option<&Arc<Segment>> {
+        let number = match &self.phase {
+            Phase::Map { segment, .. } => *segment,
+            Phase::Clean { output, .. } => output.as_ref()?.source,
+            Phase::Finished => return None,
+        };
+        self.plan.segments.get(number).map(|source| &source.segment)
     }
 
     /// Removes the files of an unfinished round.
@@ -476,6 +486,8 @@ impl CleanJob {
                 .collect(),
             size_bytes: output.written_bytes,
             has_aborted,
+            aborted_digest: txn_index::digest(0, output.rows.iter()),
+            end_offset: self.end_of(range.end - 1),
             sources_are_removed: false,
         })
     }

@@ -35,6 +35,10 @@ pub struct CleanedGroup {
     pub size_bytes: u64,
     /// Whether it has a transaction index.
     pub has_aborted: bool,
+    /// See `txn_index::digest`.
+    pub aborted_digest: u32,
+    /// The offset at which the last source segment ends.
+    pub end_offset: i64,
     /// Whether the source segments' files have been removed. From then on, any file with a source's name belongs to the
     /// new segment.
     pub(crate) sources_are_removed: bool,

@@ -17,6 +17,8 @@ use crate::error::{Error, Result};
 
 /// The marker file written by a clean shutdown.
 pub(crate) const CLEAN_SHUTDOWN_FILE: &str = ".kafka_cleanshutdown";
+/// The content of the clean-shutdown marker, as Kafka writes it. The broker epoch is not known here.
+pub(crate) const CLEAN_SHUTDOWN: &[u8] = br#"{"version":0,"brokerEpoch":-1}"#;
 /// Holds the id of the boot in which all logs of the directory were last known to be intact. Further lines list the
 /// exceptions: logs that failed or could not be opened. Apache Kafka writes no such file.
 const BOOT_ID_FILE: &str = ".boot-id";
@@ -39,8 +41,8 @@ pub enum LastShutdown {
 
 impl Inventory {
     /// Returns how the last run ended and whether it left failed logs. Removes the clean-shutdown marker, which is
-    /// valid for this startup only.
-    pub(crate) fn take_last_shutdown(&self) -> Result<(LastShutdown, bool)> {
+    /// valid for this startup only. With `is_foreign`, another program has used the directory since this broker did.
+    pub(crate) fn take_last_shutdown(&self, is_foreign: bool) -> Result<(LastShutdown, bool)> {
         let (fs, storage) = (&self.fs, Error::storage);
         let is_clean = match fs.remove_file(&self.path.join(CLEAN_SHUTDOWN_FILE)) {
             Ok(()) => {
@@ -54,11 +56,11 @@ impl Inventory {
         };
         let boot_id = fs.boot_id().map_err(storage("reading the boot id"))?;
         let file = self.path.join(BOOT_ID_FILE);
-        let is_ours = fs.file_size_bytes(&file).is_ok();
+        let is_ours = !is_foreign && fs.file_size_bytes(&file).is_ok();
         // An unreadable or partial file is treated as if the host had rebooted, which only costs a longer scan.
         let noted = fs.read(&file).unwrap_or_default();
         let noted = String::from_utf8_lossy(&noted);
-        let is_same_boot = noted.lines().next() == Some(&boot_id);
+        let is_same_boot = !is_foreign && noted.lines().next() == Some(&boot_id);
         let (mut failed, mut foreign) = (BTreeSet::new(), BTreeSet::new());
         for line in noted.lines().skip(1) {
             match line.strip_prefix(FOREIGN) {

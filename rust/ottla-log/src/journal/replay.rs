@@ -108,17 +108,24 @@ impl Journal {
             let state = lock(&self.inventory.state);
             state.found.contains(named) || state.cells.contains_key(named)
         };
-        let Some(topic_partition) = parse_dir_name(name).filter(is_known) else {
+        let synced_offset = entries.iter().map(|entry| entry.next_offset).max().unwrap_or(0);
+        let Some(topic_partition) = parse_dir_name(name) else {
             return Ok(());
         };
+        if !is_known(&topic_partition) {
+            // A log whose directory is lost still learns where it ended.
+            if let Some(entry) = lock(&self.inventory.state).missing.get_mut(&topic_partition) {
+                entry.offsets.synced_offset = entry.offsets.synced_offset.max(synced_offset);
+            }
+            return Ok(());
+        }
         let cell = self.inventory.cell(&topic_partition);
         // A backup of a running broker may combine the journal with segments that were compacted later. Only a closed
         // segment below the recovery point is compacted, and such a segment needs no replay.
         let first_needed = self.segment_of(name, cell.recovery_point())?;
         let needed = entries.iter().filter(|entry| entry.segment >= first_needed);
         self.redo(name, &needed.copied().collect::<Vec<_>>())?;
-        let synced_offset = entries.iter().map(|entry| entry.next_offset).max();
-        cell.advance_synced_offset(synced_offset.unwrap_or(0));
+        cell.advance_synced_offset(synced_offset);
         Ok(())
     }
 

@@ -29,6 +29,8 @@ pub struct ClosedSegment {
     pub size_bytes: u64,
     /// Whether it has a transaction index.
     pub has_aborted: bool,
+    /// See `txn_index::digest`.
+    pub aborted_digest: u32,
     /// The segment's indexes, kept in memory until they are known to be written to their files.
     pub unsettled: Option<Arc<UnsettledIndexes>>,
 }
@@ -54,6 +56,8 @@ pub struct ActiveSegment {
     pub(crate) times: LazyBox<IndexTail<TimeEntry>>,
     /// The transaction index.
     pub aborted: LazyBox<IndexTail<AbortedTxnRow>>,
+    /// See `txn_index::digest`.
+    pub(crate) aborted_digest: u32,
     /// The greatest timestamp so far, and its offset.
     pub max_timestamp: MaxTimestamp,
     /// The greatest timestamp of the first batch. The segment's age for `segment.ms` is measured from this time.
@@ -79,6 +83,7 @@ impl ActiveSegment {
             offsets: LazyBox::default(),
             times: LazyBox::default(),
             aborted: LazyBox::default(),
+            aborted_digest: 0,
             max_timestamp: MaxTimestamp::NONE,
             first_timestamp: None,
             bytes_since_entry: 0,
@@ -101,6 +106,7 @@ impl ActiveSegment {
             offsets: self.offsets.mark(),
             times: self.times.mark(),
             aborted: self.aborted.mark(),
+            aborted_digest: self.aborted_digest,
             max_timestamp: self.max_timestamp,
             first_timestamp: self.first_timestamp,
             bytes_since_entry: self.bytes_since_entry,
@@ -112,6 +118,7 @@ impl ActiveSegment {
         self.offsets.rewind(&mark.offsets);
         self.times.rewind(&mark.times);
         self.aborted.rewind(&mark.aborted);
+        self.aborted_digest = mark.aborted_digest;
         self.max_timestamp = mark.max_timestamp;
         self.first_timestamp = mark.first_timestamp;
         self.bytes_since_entry = mark.bytes_since_entry;
@@ -135,6 +142,7 @@ pub(super) struct Mark {
     offsets: IndexMark<OffsetEntry>,
     times: IndexMark<TimeEntry>,
     aborted: IndexMark<AbortedTxnRow>,
+    aborted_digest: u32,
     max_timestamp: MaxTimestamp,
     first_timestamp: Option<i64>,
     bytes_since_entry: u32,

@@ -189,6 +189,7 @@ impl Log {
         }
         debug_assert_eq!(self.next_offset, self.written_offset);
         self.active.distrust_indexes();
+        self.record_contents();
         self.requeues_indexes = !self.to_sync.is_empty();
         self.recent.clear();
         self.last_snapshot = None;
@@ -254,6 +255,7 @@ impl Log {
         fresh.rollbacks = std::mem::take(&mut self.rollbacks);
         fresh.ends = self.ends.as_ref().map(|_| [fresh.visible].into());
         *self = fresh;
+        self.record_contents();
     }
 
     /// Queues a sync of the segments, for everything appended so far.

@@ -28,6 +28,7 @@ impl Log {
                 segment: Arc::clone(&self.active.segment),
                 size_bytes: u64::from(self.active.size_bytes),
                 has_aborted,
+                aborted_digest: self.active.aborted_digest,
                 unsettled: Some(Arc::new(unsettled)),
             };
             self.closed.push(closed);
@@ -45,6 +46,7 @@ impl Log {
         self.snapshot();
         self.active = ActiveSegment::new(Segment::new(Arc::clone(&self.dir), self.next_offset), wall_ms);
         self.recent.clear();
+        self.record_contents();
     }
 
     /// Writes the final index entries of the active segment, on roll or close.

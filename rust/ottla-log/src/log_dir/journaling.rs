@@ -11,11 +11,11 @@ use crate::inventory::CLEAN_SHUTDOWN_FILE;
 use crate::writer::WriteQueue;
 
 /// Discards the journal if Apache Kafka has used the directory since, because its segments may have changed.
-pub(super) fn discard_if_superseded(queue: &WriteQueue, path: &Path) -> Result<()> {
+pub(super) fn discard_if_superseded(queue: &WriteQueue, path: &Path, is_foreign: bool) -> Result<()> {
     let marker = queue.files.fs.read(&path.join(CLEAN_SHUTDOWN_FILE)).unwrap_or_default();
     // Kafka's marker has its broker epoch, and this broker's never has one.
     let is_kafkas = marker.starts_with(b"{") && marker.ends_with(b"}") && marker != CLEAN_SHUTDOWN;
-    if is_kafkas
+    if (is_foreign || is_kafkas)
         && queue
             .journal
             .discard()

@@ -23,6 +23,8 @@ impl LogDir {
     ) -> Result<Arc<CheckpointCell>> {
         let cell = self.inventory.cell(topic_partition);
         cell.set_recovery_point(end_offset);
+        cell.copy_contents(original);
+        self.inventory.drop_missing(topic_partition);
         cell.set_clean_offset(original.clean_offset().unwrap_or(-1));
         cell.log_start_offset
             .store(original.log_start_offset.load(Ordering::Relaxed), Ordering::Relaxed);

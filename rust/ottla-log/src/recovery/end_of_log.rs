@@ -6,7 +6,7 @@ use std::sync::Arc;
 use ottla_record::batch::{BATCH_OVERHEAD, BatchHeader};
 
 use super::LoadContext;
-use super::{Loader, Tail, reading};
+use super::{Loader, Tail, misplaced, reading};
 use crate::error::Result;
 use crate::fs::{LogFile, OpenMode};
 use crate::index::{IndexEntry, IndexTail};
@@ -73,9 +73,19 @@ impl Loader<'_> {
             (end, builder.next_offset.unwrap_or(base_offset))
         } else {
             let mut walk = Walk::new(&*file, u64::from(start), size_bytes);
+            let rules = self.is_recorded.then(|| self.rules());
             loop {
                 match walk.next_header() {
-                    Ok(Some((position, header))) => builder.add(position as u32, header),
+                    Ok(Some((position, header))) => {
+                        let next_offset = builder.next_offset.unwrap_or(start_offset);
+                        if rules
+                            .as_ref()
+                            .is_some_and(|rules| misplaced(header, base_offset, next_offset, rules).is_some())
+                        {
+                            return Ok(None);
+                        }
+                        builder.add(position as u32, header);
+                    }
                     Ok(None) => break (size_bytes, builder.next_offset.unwrap_or(base_offset)),
                     Err(WalkError::Bad { .. }) => return Ok(None),
                     Err(WalkError::Io(error)) => return Err(reading(error)),

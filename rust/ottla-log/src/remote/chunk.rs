@@ -36,6 +36,14 @@ impl Chunk {
         if crc != expected_crc {
             return Err(format!("its checksum is {crc:#010x}, not {expected_crc:#010x}"));
         }
+        Self::index(bytes)
+    }
+
+    /// Like `parse`, for batches that the caller verifies one by one.
+    ///
+    /// # Errors
+    /// A message that describes the corruption.
+    pub fn index(bytes: Bytes) -> Result<Self, String> {
         let ends: Vec<_> = whole_batches(&bytes).collect();
         match ends.last().map_or(0, |(_, end)| *end) {
             end if end == bytes.len() => Ok(Self { bytes, ends }),

@@ -6,6 +6,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use ottla_record::types::TopicPartition;
+
 use super::{BackgroundJob, WriteQueue, is_no_space};
 use crate::cache::lock;
 use crate::descriptor_retry::is_out_of_files;
@@ -34,6 +36,13 @@ impl WriteQueue {
     pub(crate) fn background_job(&self, background_job: BackgroundJob) {
         lock(&self.background_jobs).queued.push_back(background_job);
         self.background_jobs_changed.notify_all();
+    }
+
+    /// Has the log's entry in the manifest written before any background job that is queued later. Non-blocking.
+    pub fn record_soon(&self, topic_partition: &TopicPartition) {
+        if self.inventory.touch(topic_partition) {
+            self.background_job(BackgroundJob::WriteManifest);
+        }
     }
 
     /// Wakes the background thread, so that it probes the full disk for free space.
@@ -121,7 +130,16 @@ impl WriteQueue {
                 }
                 self.is_checkpoint_queued.store(false, Ordering::Release);
             }
-            BackgroundJob::RemoveFiles(paths) => paths.iter().for_each(|path| self.remove(path)),
+            // The periodic checkpoint reports an error that lasts.
+            BackgroundJob::WriteManifest => drop(self.inventory.write_manifest_of(None)),
+            BackgroundJob::RemoveFiles(paths) => {
+                // The manifest must know of deleted segments before they are gone. On a full disk it can only follow.
+                let recorded = self.inventory.write_manifest_of(None);
+                paths.iter().for_each(|path| self.remove(path));
+                if let Err(error) = recorded.or_else(|_| self.inventory.write_manifest_of(None)) {
+                    self.warn(&error.to_string());
+                }
+            }
             BackgroundJob::RemoveDir(path) => match self.files.fs.remove_dir_all(&path) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => {
                     self.warn(&format!("{} was not removed: {error}", path.display()));

@@ -163,6 +163,8 @@ pub(crate) enum BackgroundJob {
     },
     /// Retire a generation of the journal.
     CheckpointJournal,
+    /// Write the manifest entries of the logs that have changed.
+    WriteManifest,
     /// Remove files in this order, ignoring missing ones.
     RemoveFiles(Vec<PathBuf>),
     /// Remove a directory recursively.

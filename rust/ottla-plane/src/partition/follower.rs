@@ -256,6 +256,7 @@ impl Partition {
             // If the broker crashes after this point, startup finds a log that is shorter than before, or that ends
             // below its start offset.
             io.cell.set_recovery_point(0);
+            io.cell.clear_contents();
             io.cell.log_start_offset.store(offset, Ordering::Relaxed);
             self.dir.write_checkpoints()?;
             repair::remove_all(&self.dir.files, &self.path)?;

@@ -22,11 +22,11 @@ impl Partition {
     /// Skips a non-transactional batch if all its keys appear again in later non-transactional batches. The last batch
     /// scanned is always included, so the caller can continue after it. May scan far more than `max_bytes`. Blocking.
     ///
-    /// If the scan reaches corrupt data, the result ends with those bytes unchanged, so that the decoder reports the
+    /// If the scan reaches a batch that is intact but invalid, the result ends with those bytes unchanged, so that the decoder reports the
     /// error.
     ///
     /// # Errors
-    /// `OffsetOutOfRange`, `NotLeader`, `LogOffline`, `CorruptBatch`, `Storage`.
+    /// `OffsetOutOfRange`, `NotLeader`, `LogOffline`, `CorruptRecords`, `Storage`.
     pub fn read_latest(&self, offset: i64, max_bytes: usize) -> Result<Vec<u8>> {
         self.check_is_leader()?;
         let log_end_offset = self.offsets().log_end_offset;
@@ -34,7 +34,7 @@ impl Partition {
         let (mut next_offset, mut scanned_bytes) = (offset, 0);
         while latest.size_bytes < max_bytes && scanned_bytes < SCANNED_BYTES_MAX {
             let read = match self.read(next_offset, max_bytes, Isolation::ReadUncommitted, true, -1, -1) {
-                Err(Error::NotCached { .. }) if next_offset > offset => break,
+                Err(Error::NotCached { .. } | Error::CorruptRecords { .. }) if next_offset > offset => break,
                 read => read?,
             };
             let bytes = read.to_bytes().map_err(Error::storage("reading records"))?;
@@ -51,6 +51,8 @@ impl Partition {
                         next_offset = batch.last_offset() + 1;
                     }
                     Err(BatchError::Truncated { .. }) => break,
+                    // The next read either fails at a corrupt range, or returns repaired records.
+                    _ if self.verify(next_offset)? => return self.read_latest(offset, max_bytes),
                     _ => return Ok([&latest.into_bytes(), &bytes[position..]].concat()),
                 }
                 position = batches.position();

@@ -6,12 +6,13 @@ use std::sync::{Arc, Mutex};
 
 use ottla_log::config::LogConfig;
 use ottla_log::error::{Error, Result};
+use ottla_log::integrity::Fault;
 use ottla_log::log::{Log, LogParts, LogPosition};
-use ottla_log::log_dir::{Completion, LastShutdown, LogDir, Outcome};
+use ottla_log::log_dir::{CheckpointCell, Completion, LastShutdown, LogDir, Outcome};
 use ottla_log::meta::{self, PARTITION_METADATA};
-use ottla_log::recovery::{self, LoadContext, RecoveryReport};
+use ottla_log::recovery::{self, Doubt, LoadContext, RecoveryReport};
 use ottla_log::repair;
-use ottla_log::segment::find_offset;
+use ottla_log::segment::{Segment, find_indexed_offset};
 use ottla_log::walk::Reach;
 use ottla_log::writer::LogIo;
 use ottla_record::types::{TopicId, TopicPartition};
@@ -39,7 +40,7 @@ impl Partition {
     /// shutdown. Slow only if it must recover.
     ///
     /// # Errors
-    /// `Storage`, `Corrupt` (corrupt bytes followed by valid ones; the log stays offline), `InconsistentTopicId`.
+    /// `Storage`, `Corrupt` (the log has a later format, and stays offline), `InconsistentTopicId`.
     pub fn open(dir: &Arc<LogDir>, options: PartitionOptions, wall_ms: i64) -> Result<Arc<Self>> {
         let PartitionOptions {
             id,
@@ -49,6 +50,9 @@ impl Partition {
         } = options;
         let path: Arc<Path> = dir.path().join(topic_partition.to_string()).into();
         dir.release_journal(&topic_partition)?; // this process may have had the log open before
+        if dir.inventory.is_missing(&topic_partition, topic_id) {
+            dir.inventory.recreate_missing(&topic_partition)?;
+        }
         let is_new = !dir.contains(&topic_partition);
         if is_new || config.remote.is_diskless {
             let is_known = !is_new && stored_topic_id(dir, &path) == Some(topic_id);
@@ -57,16 +61,21 @@ impl Partition {
         let cell = dir.inventory.cell(&topic_partition);
         let is_internal = topic_partition.topic.starts_with("__");
         let io = LogIo::new(id, is_internal, 0, cell);
-        let topic_id = prepare(dir, &path, topic_id, is_new)?;
+        let topic_id = prepare(dir, &path, topic_id, is_new, &io.cell)?;
         if config.remote.is_diskless && !is_new {
             repair::remove_all(&dir.files, &path)?; // these files are only a cache, and are never trusted
         }
+        let is_recorded = io.cell.contents().is_some();
         let is_foreign = dir.inventory.is_foreign(&topic_partition);
         let is_suspect = dir.inventory.is_suspect(&topic_partition);
         let context = LoadContext {
             files: &dir.files,
             dir: &path,
             topic_partition: &topic_partition,
+            topic_id,
+            inventory: &dir.inventory,
+            cell: &io.cell,
+            doubt: Doubt::None,
             config: &config,
             last_shutdown: if is_suspect {
                 LastShutdown::PowerFailed
@@ -90,12 +99,14 @@ impl Partition {
         for line in report.lines() {
             dir.warn(&format!("{topic_partition}: {line}"));
         }
-        lower_recovery_point(dir, &io, parts.next_offset)?;
+        let lost_range = parts.next_offset..io.cell.high_watermark.load(Ordering::Relaxed);
+        let has_lost = !lost_range.is_empty() && is_recorded;
+        lower_checkpoints(dir, &io, &config, parts.next_offset)?;
         dir.inventory.record_opened(&topic_partition)?;
         let mut log = make_log(dir, &topic_partition, &path, dir.share_config(config), parts, io);
         sync_if_required(dir, &mut log)?;
-        let high_watermark =
-            find_high_watermark(dir, &log).map_err(Error::storage("looking for the high watermark"))?;
+        list_if_corrupt(dir, &topic_partition, &log.io);
+        let high_watermark = Whereabouts::of(&log, log.io.cell.high_watermark.load(Ordering::Relaxed)).find(dir)?;
         log.on_high_watermark(high_watermark.offset);
         let state = State {
             leader: Leadership {
@@ -121,7 +132,9 @@ impl Partition {
             cut: None,
             source_start_offset: 0,
             unsynced_since_ms: None,
-            reported_corruption: None,
+            reported_gap: None,
+            lost_range: has_lost.then(|| Box::new(lost_range)),
+            wall_ms,
             producers_checked_ms: None,
             report: unless_empty(report),
         };
@@ -201,12 +214,17 @@ impl Partition {
         }
         repair::rewrite_unsynced(&self.dir.files, &self.path, io.cell.recovery_point())?;
         self.go_online_after(|| {
-            let recovered = self.recover(&io, &config, log_start_offset, LastShutdown::PowerFailed, wall_ms)?;
+            let recovered = self.recover(
+                &io,
+                &config,
+                log_start_offset,
+                (LastShutdown::PowerFailed, Doubt::None),
+                wall_ms,
+            )?;
             if must_be_whole && !config.remote.is_diskless {
                 self.check_whole(recovered.0.next_offset)?;
             }
-            self.take_recovered(&io, recovered);
-            Ok(())
+            self.take_recovered(&io, recovered)
         })?;
         let _ = self.dir.inventory.record_opened(&self.topic_partition);
         Ok(())
@@ -235,6 +253,8 @@ impl Partition {
 
     /// Like `truncate_to`. If `leader_epoch` is given, this broker must be a follower in that epoch.
     pub(super) fn truncate(&self, offset: i64, leader_epoch: Option<i32>, wall_ms: i64) -> Result<()> {
+        // A wrong index entry or base offset would move the point of the truncation.
+        self.verify_unverified(offset..offset.saturating_add(1))?;
         let _maintenance = lock(&self.maintenance);
         let (io, config, log_start_offset) = {
             let mut state = lock(&self.state);
@@ -267,9 +287,16 @@ impl Partition {
         self.dir.wait_written(&io);
         io.on_truncate();
         self.change_files(|| {
-            if io.cell.synced_offset() > offset {
-                io.cell.set_recovery_point(offset.min(io.cell.recovery_point()));
+            let records_end = repair::end_after_truncation(&self.dir.files, &self.path, offset)?;
+            let ranges = io.cell.corrupt_ranges();
+            let corrupt_end = ranges.iter().rev().find_map(|range| range.within(0..offset));
+            if io
+                .cell
+                .truncate(records_end.max(corrupt_end.map_or(0, |range| range.end_offset)))
+            {
                 self.dir.write_checkpoints()?;
+            } else {
+                self.dir.inventory.write_manifest_of(Some(&self.topic_partition))?;
             }
             repair::truncate_at(&self.dir.files, &self.path, offset)?;
             self.reload(&io, &config, log_start_offset, wall_ms)
@@ -321,14 +348,30 @@ impl Partition {
         log_start_offset: i64,
         wall_ms: i64,
     ) -> Result<()> {
-        let recovered = self.recover(io, config, log_start_offset, LastShutdown::ProcessDied, wall_ms)?;
+        self.reload_with(Doubt::None, io, config, log_start_offset, wall_ms)
+    }
+
+    pub(super) fn reload_with(
+        &self,
+        doubt: Doubt,
+        io: &Arc<LogIo>,
+        config: &LogConfig,
+        log_start_offset: i64,
+        wall_ms: i64,
+    ) -> Result<()> {
+        let recovered = self.recover(
+            io,
+            config,
+            log_start_offset,
+            (LastShutdown::ProcessDied, doubt),
+            wall_ms,
+        )?;
         // Keep the in-memory state after a failed sync: `reopen` needs the acknowledged offsets to detect lost records.
         lock(&self.state).check_synced()?;
         if lock(&self.state).truncating_at.is_none() {
             self.check_whole(recovered.0.next_offset)?;
         }
-        self.take_recovered(io, recovered);
-        Ok(())
+        self.take_recovered(io, recovered)
     }
 
     /// Repairs the files and loads their contents.
@@ -337,7 +380,7 @@ impl Partition {
         io: &LogIo,
         config: &LogConfig,
         log_start_offset: i64,
-        last_shutdown: LastShutdown,
+        (last_shutdown, doubt): (LastShutdown, Doubt),
         wall_ms: i64,
     ) -> Result<(LogParts, RecoveryReport)> {
         // Recovery detects an unfinished segment swap from the file names, and completes it.
@@ -346,6 +389,10 @@ impl Partition {
             files: &self.dir.files,
             dir: &self.path,
             topic_partition: &self.topic_partition,
+            topic_id: self.topic_id,
+            inventory: &self.dir.inventory,
+            cell: &io.cell,
+            doubt,
             config,
             last_shutdown,
             log_start_offset,
@@ -357,15 +404,19 @@ impl Partition {
         for line in report.lines() {
             self.dir.warn(&format!("{}: {line}", self.topic_partition));
         }
-        lower_recovery_point(&self.dir, io, parts.next_offset)?;
+        lower_checkpoints(&self.dir, io, config, parts.next_offset)?;
+        list_if_corrupt(&self.dir, &self.topic_partition, io);
         Ok((parts, report))
     }
 
-    fn take_recovered(&self, io: &LogIo, (parts, report): (LogParts, RecoveryReport)) {
+    fn take_recovered(&self, io: &LogIo, (parts, report): (LogParts, RecoveryReport)) -> Result<()> {
         let mut state = lock(&self.state);
         state.truncating_at = None;
         let generation = state.log.generation + 1;
         let io = LogIo::new(self.id, self.is_internal, generation, Arc::clone(&io.cell));
+        io.cell
+            .log_start_offset
+            .store(parts.log_start_offset, Ordering::Relaxed);
         state.log.reload(parts, io);
         state.log.adopt_unsynced();
         state.log.sync_inherited();
@@ -391,6 +442,15 @@ impl Partition {
         if state.leader.is_leader {
             state.log.begin_epoch(leader_epoch);
         }
+        // The segment of the high watermark may have been rewritten. The log is not online, so nothing moves it now.
+        let whereabouts = Whereabouts::of(&state.log, high_watermark);
+        drop(state);
+        let found = whereabouts.find(&self.dir)?;
+        lock(&self.state).high_watermark = LogPosition {
+            offset: high_watermark,
+            ..found
+        };
+        Ok(())
     }
 
     /// Writes the pending appends, the final index entries and the producer snapshot, and closes the log. Blocking.
@@ -495,13 +555,25 @@ fn load_found(dir: &LogDir, context: &LoadContext<'_>, io: &LogIo) -> Result<(Lo
     Ok((parts, report))
 }
 
-/// Lowers the recovery point if the disk lost synced data, so that new records at those offsets do not count as synced.
-fn lower_recovery_point(dir: &LogDir, io: &LogIo, next_offset: i64) -> Result<()> {
-    if io.cell.synced_offset() > next_offset {
-        io.cell.set_recovery_point(next_offset.min(io.cell.recovery_point()));
+/// Lowers the offsets that point beyond the log, so that new records do not count as synced, committed or compacted.
+fn lower_checkpoints(dir: &LogDir, io: &LogIo, config: &LogConfig, next_offset: i64) -> Result<()> {
+    if config.remote.is_diskless {
+        // The high watermark outlives the files; see `reset_checkpoints`.
+        if io.cell.synced_offset() > next_offset {
+            io.cell.set_recovery_point(next_offset.min(io.cell.recovery_point()));
+            dir.write_checkpoints()?;
+        }
+    } else if io.cell.is_ahead_of(next_offset) {
+        io.cell.truncate(next_offset);
         dir.write_checkpoints()?;
     }
     Ok(())
+}
+
+fn list_if_corrupt(dir: &LogDir, topic_partition: &TopicPartition, io: &LogIo) {
+    if !io.cell.corrupt_ranges().is_empty() {
+        dir.inventory.list_as_corrupt(topic_partition);
+    }
 }
 
 fn make_log(
@@ -526,6 +598,7 @@ fn make_log(
         Arc::clone(&dir.queue),
     );
     log.adopt_unsynced();
+    log.record_contents();
     log
 }
 
@@ -552,50 +625,98 @@ fn sync_if_required(dir: &LogDir, log: &mut Log) -> Result<()> {
     Ok(())
 }
 
-/// Returns the position of the checkpointed high watermark. A leader without followers then advances it to the log end
-/// immediately. A leader with followers must first learn whether they have the records above it.
-fn find_high_watermark(dir: &LogDir, log: &Log) -> std::io::Result<LogPosition> {
-    let written_down = log.io.cell.high_watermark.load(Ordering::Relaxed);
-    let offset = written_down.max(log.log_start_offset);
-    if offset >= log.visible.offset {
-        return Ok(log.visible);
+/// What is known without I/O about the position of a high watermark, in a log that was just loaded.
+enum Whereabouts {
+    Known(LogPosition),
+    InSegment {
+        offset: i64,
+        segment: Arc<Segment>,
+        size_bytes: u64,
+        /// For the active segment, the number of entries in its index file.
+        entries: Option<usize>,
+        index_interval_bytes: u32,
+    },
+}
+
+impl Whereabouts {
+    fn of(log: &Log, high_watermark: i64) -> Self {
+        let offset = high_watermark.max(log.log_start_offset);
+        if offset >= log.visible.offset {
+            return Self::Known(log.visible);
+        }
+        let number = log.segment_number(offset);
+        let extent = log.extent(number);
+        Self::InSegment {
+            offset,
+            segment: extent.segment,
+            size_bytes: extent.size_bytes,
+            entries: log.memory_indexes(number).map(|(offsets, _)| offsets.dropped_len()),
+            index_interval_bytes: log.config.index_interval_bytes,
+        }
     }
-    let (files, number) = (&dir.files, log.segment_number(offset));
-    let closed = log.closed.get(number);
-    let (segment, size_bytes) = match closed {
-        Some(closed) => (&closed.segment, closed.size_bytes),
-        None => (&log.active.segment, u64::from(log.active.size_bytes)),
-    };
-    let relative_offset = offset - segment.base_offset();
-    let position = if relative_offset <= 0 || size_bytes == 0 {
-        0
-    } else {
-        let index = match closed {
-            Some(_) => segment.offset_index(files, size_bytes, log.config.index_interval_bytes)?,
-            None => segment.flushed_offset_index(files, log.active.offsets.dropped_len())?,
+
+    /// Returns the position. A leader without followers then advances the high watermark to the log end immediately. A
+    /// leader with followers must first learn whether they have the records above it.
+    fn find(self, dir: &LogDir) -> Result<LogPosition> {
+        let (offset, segment, size_bytes, entries, interval) = match self {
+            Self::Known(position) => return Ok(position),
+            Self::InSegment {
+                offset,
+                segment,
+                size_bytes,
+                entries,
+                index_interval_bytes,
+            } => (offset, segment, size_bytes, entries, index_interval_bytes),
         };
-        let from = u64::from(index.position_for(relative_offset));
-        find_offset(Reach::Disk, &*segment.file(files, false)?, from, size_bytes, offset)?.unwrap_or(size_bytes)
-    };
-    Ok(LogPosition {
-        offset,
-        segment: segment.base_offset(),
-        position,
-    })
+        let (files, base_offset) = (&dir.files, segment.base_offset());
+        let search = || {
+            if offset <= base_offset || size_bytes == 0 {
+                return Ok(0);
+            }
+            let index = match entries {
+                None => segment.offset_index(files, size_bytes, interval)?,
+                Some(entries) => segment.flushed_offset_index(files, entries)?,
+            };
+            let bytes = u64::from(index.position_for(offset - base_offset))..size_bytes;
+            let found = find_indexed_offset(Reach::Disk, &*segment.file(files, false)?, bytes, base_offset, offset);
+            found.map(|position| position.unwrap_or(size_bytes))
+        };
+        let position = match search() {
+            // A read of this segment then fails its check of where the readable bytes end, and has it salvaged.
+            Err(error) if Fault::suspect(&error, base_offset).is_some() => 0,
+            found => found.map_err(Error::storage("looking for the high watermark"))?,
+        };
+        Ok(LogPosition {
+            offset,
+            segment: base_offset,
+            position,
+        })
+    }
 }
 
 /// Creates the directory if it is new, and ensures that `partition.metadata` has the topic id. The file is not synced
-/// and is rewritten if it is unreadable, because the topic id is also stored in the metadata log.
-fn prepare(dir: &LogDir, path: &Path, topic_id: TopicId, is_new: bool) -> Result<TopicId> {
+/// and has no checksum, so it is rewritten if it is unreadable or contradicts the manifest.
+fn prepare(dir: &LogDir, path: &Path, topic_id: TopicId, is_new: bool, cell: &CheckpointCell) -> Result<TopicId> {
     let fs = &dir.files.fs;
     let file = path.join(PARTITION_METADATA);
+    let recorded = cell.contents().map(|contents| contents.topic_id);
     if is_new {
         fs.create_dir_all(path)
             .map_err(Error::storage("creating a partition's directory"))?;
-    } else if let Some(found) = stored_topic_id(dir, path) {
-        if topic_id.is_zero() || found == topic_id {
-            return Ok(found);
+    } else if let Some(found) = stored_topic_id(dir, path).filter(|found| topic_id.is_zero() || *found == topic_id) {
+        if recorded.is_some_and(|recorded| recorded != found && !recorded.is_zero()) {
+            // An operator has put another directory in the place of the one that the manifest describes.
+            cell.clear_contents();
+            cell.set_recovery_point(0);
+            cell.log_start_offset.store(0, Ordering::Relaxed);
         }
+        return Ok(found);
+    } else if let Some(found) = recorded
+        .filter(|id| !id.is_zero())
+        .or_else(|| stored_topic_id(dir, path))
+        && found != topic_id
+        && !topic_id.is_zero()
+    {
         return Err(Error::InconsistentTopicId {
             dir: path.display().to_string(),
             expected: meta::encode_uuid(topic_id),

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use ottla_log::error::{Error, Result};
 use ottla_log::fs::LogFile;
+use ottla_log::integrity::Fault;
 use ottla_log::segment::{Files, MaxTimestamp, Segment};
 use ottla_log::time_index::TimeEntry;
 use ottla_log::walk::Walk;
@@ -66,7 +67,7 @@ impl Partition {
     ///
     /// # Errors
     /// `OffsetNotAvailable` right after an election, `FencedLeaderEpoch`, `UnknownLeaderEpoch`, `NotLeader`,
-    /// `LogOffline`, `CorruptBatch`, `Storage`.
+    /// `LogOffline`, `CorruptRecords`, `Storage`.
     pub fn list_offset(
         &self,
         timestamp: i64,
@@ -77,8 +78,9 @@ impl Partition {
         loop {
             match self.try_list_offset(timestamp, isolation, current_leader_epoch) {
                 // Retention or the cleaner removed a segment between planning and reading.
+                // Or it was corrupt, and has been salvaged.
                 Err(Error::Storage { source, .. })
-                    if source.kind() == io::ErrorKind::NotFound && attempt < ATTEMPTS_MAX =>
+                    if Fault::suspect(&source, 0).is_some() && attempt < ATTEMPTS_MAX =>
                 {
                     attempt += 1;
                 }
@@ -134,6 +136,11 @@ impl Partition {
             Some(_) => remote,
             None => self.find_time(timestamp, &plan)?,
         };
+        if timestamp != MAX_TIMESTAMP {
+            // If the record before the result is corrupt, it may be the one that was wanted.
+            let offset = found.map_or(plan.end_offset, |found| found.offset);
+            self.check_intact(&lock(&self.state), offset - 1..offset)?;
+        }
         match found {
             Some(found) if found.offset < plan.end_offset => Ok(found),
             _ if plan.epoch_is_uncertain => Err(self.offset_not_available()),
@@ -149,7 +156,12 @@ impl Partition {
 
     fn find_time(&self, timestamp: i64, plan: &TimePlan) -> Result<Option<ListedOffset>> {
         let files = &self.dir.files;
-        let failed = |timed: &TimedSegment, source| self.read_error(&timed.segment, "looking up a timestamp", source);
+        let failed = |timed: &TimedSegment, source| {
+            let rechecked = self.recheck_after(&timed.segment, &source);
+            rechecked
+                .err()
+                .unwrap_or(Error::storage("looking up a timestamp")(source))
+        };
         if timestamp == MAX_TIMESTAMP {
             let mut latest: Option<(MaxTimestamp, &TimedSegment)> = None;
             for timed in &plan.segments {
@@ -159,19 +171,32 @@ impl Partition {
                 }
             }
             let Some((max, timed)) = latest else { return Ok(None) };
+            self.verify_for_lookup(timed)?;
             let found = timed.search(files, plan, max.timestamp, Some(max.offset));
             return found.map_err(|error| failed(timed, error));
         }
         for timed in &plan.segments {
-            let found = timed.max_timestamp(files, plan).and_then(|max| match max.timestamp {
-                earlier if earlier < timestamp => Ok(None),
-                _ => timed.search(files, plan, timestamp, None),
-            });
+            let max = timed.max_timestamp(files, plan).map_err(|error| failed(timed, error))?;
+            if max.timestamp < timestamp {
+                continue;
+            }
+            self.verify_for_lookup(timed)?;
+            let found = timed.search(files, plan, timestamp, None);
             if let Some(found) = found.map_err(|error| failed(timed, error))? {
                 return Ok(Some(found));
             }
         }
         Ok(None)
+    }
+
+    /// Verifies a segment that was found on the disk, once. A wrong index entry or header would skip records, and only
+    /// the batches before it can show that.
+    fn verify_for_lookup(&self, timed: &TimedSegment) -> Result<()> {
+        if timed.segment.is_unverified(0..timed.bound) && self.verify(timed.segment.base_offset())? {
+            // The plan is outdated, as if the segment had been removed.
+            return Err(Error::storage("looking up a timestamp")(io::ErrorKind::NotFound.into()));
+        }
+        Ok(())
     }
 
     /// Returns the end offset of a leader epoch (KIP-320), or (-1, -1) if it is unknown. Non-blocking.
@@ -369,6 +394,7 @@ pub(super) fn first_at_or_after(
         return Err(invalid(&error));
     }
     let batch = BatchView::parse(&bytes).map_err(|error| invalid(&error))?;
+    batch.verify_crc().map_err(|error| invalid(&error))?;
     let payload = batch
         .decompressed(EXPANSION_LIMIT_BYTES)
         .map_err(|error| invalid(&error))?;

@@ -2,6 +2,7 @@
 
 use std::collections::HashMap;
 use std::io;
+use std::ops::Range;
 use std::sync::Arc;
 
 use ottla_log::cleaner::{CleanPlan, CleanedGroup, LastRecord, SourceSegment};
@@ -131,6 +132,7 @@ impl Partition {
             Some(future_ms) if is_copy && future_ms > wall_ms => self.modified_ms(segment),
             known => known,
         };
+        let corrupt = self.corrupt_ranges();
         // Finding a segment's age may read a file, so stop at the first segment that has not expired.
         let mut may_be_over = expires;
         let mut segments = Vec::with_capacity(closed.segments.len() + 1);
@@ -142,7 +144,12 @@ impl Partition {
         ) in &closed.segments
         {
             let newest_ms = if may_be_over {
-                anchored(segment, self.newest_ms(segment, *size_bytes, config)?)
+                // The newest records of a salvaged segment may be the lost ones, so its age counts from the salvage.
+                let is_corrupt = corrupt
+                    .iter()
+                    .any(|range| range.within(segment.base_offset()..*end_offset).is_some());
+                let salvaged_ms = is_corrupt.then(|| self.modified_ms(segment).unwrap_or(wall_ms));
+                anchored(segment, self.newest_ms(segment, *size_bytes, config)?).max(salvaged_ms)
             } else {
                 None
             };
@@ -275,7 +282,8 @@ impl Partition {
             )
         };
         let config = Arc::clone(&closed.config);
-        if !config.cleanup_policy.compact {
+        // Lost records may be tombstones, or may need the tombstones that follow them once they are copied back.
+        if !config.cleanup_policy.compact || !self.corrupt_ranges().is_empty() {
             return Ok(None);
         }
         // An out-of-range checkpoint is stale, so the whole log is dirty.
@@ -416,7 +424,12 @@ impl Partition {
                 .map_or(&log.active.segment, |closed| &closed.segment);
             let ends_there = next.base_offset() == candidate.end_offset;
             // If the log was truncated in the meantime, there is nothing to clean in this round.
-            let segments = if ends_there && is_durable { segments } else { Vec::new() };
+            let is_intact = io.cell.corrupt_ranges().is_empty();
+            let segments = if ends_there && is_durable && is_intact {
+                segments
+            } else {
+                Vec::new()
+            };
             (segments, producers, Arc::clone(&log.config), aborted_in, rows)
         };
         for segment in aborted_in {
@@ -451,10 +464,13 @@ impl Partition {
         let _maintenance = lock(&self.maintenance);
         self.finish_swap()?;
         let files = &self.dir.files;
-        let new = match group.begin(files) {
+        self.record_replacing(group.base_offset..group.end_offset);
+        let recorded = self.dir.inventory.write_manifest_of(Some(&self.topic_partition));
+        let new = match recorded.map_err(io::Error::other).and_then(|()| group.begin(files)) {
             Ok(new) => new,
             Err(error) => {
                 group.undo(files).map_err(failed)?;
+                self.record_replacing(0..0);
                 return Err(failed(error));
             }
         };
@@ -464,6 +480,7 @@ impl Partition {
         };
         if !is_replaced {
             group.undo(files).map_err(failed)?;
+            self.record_replacing(0..0);
             return Ok(false);
         }
         *lock(&self.unfinished_swap) = Some(Box::new(UnfinishedSwap { group, new }));
@@ -480,8 +497,26 @@ impl Partition {
             finished.map_err(Error::storage("swapping in a cleaned segment"))?;
             *unfinished = None;
             lock(&self.state).log.is_swapping = false;
+            self.record_replacing(0..0);
+            self.dir.queue.record_soon(&self.topic_partition);
         }
         Ok(())
+    }
+
+    /// Sets the offsets whose segments may be either the old or the cleaned ones after a crash.
+    fn record_replacing(&self, offsets: Range<i64>) {
+        let mut state = lock(&self.state);
+        if state.status == Status::Closed {
+            return;
+        }
+        let end_offset = offsets.end.min(state.log.next_offset);
+        state
+            .log
+            .io
+            .cell
+            .update_contents(self.topic_id, |contents| contents.allow_gaps_below(end_offset));
+        state.log.replacing = offsets;
+        state.log.record_contents();
     }
 }
 
@@ -509,6 +544,7 @@ impl State {
             segment: Arc::clone(new),
             size_bytes: group.size_bytes,
             has_aborted: group.has_aborted,
+            aborted_digest: group.aborted_digest,
             unsettled: None,
         };
         closed.splice(range, [replacement]);

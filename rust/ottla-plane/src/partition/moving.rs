@@ -175,6 +175,7 @@ impl LogMove {
     fn check(&self) -> Result<()> {
         let (partition, target) = (&self.partition, &self.target);
         partition.check_online(&lock(&partition.state))?;
+        partition.check_intact(&lock(&partition.state), i64::MIN..i64::MAX)?;
         if target.is_full() {
             return Err(Error::NoSpace {
                 dir: target.path().display().to_string(),

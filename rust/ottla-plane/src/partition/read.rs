@@ -10,10 +10,11 @@ use std::sync::Arc;
 use ottla_log::error::{Error, Result};
 use ottla_log::fs::LogFile;
 use ottla_log::index::IndexTail;
+use ottla_log::integrity::{Extent, Fault};
 use ottla_log::log::Log;
-use ottla_log::segment::{Files, Segment, find_offset};
+use ottla_log::segment::{Files, Segment, find_indexed_offset, find_offset};
 use ottla_log::txn_index::AbortedTxnRow;
-use ottla_log::walk::{BadBatch, Reach, Walk, WalkError};
+use ottla_log::walk::{Reach, Walk, WalkError};
 use ottla_record::types::Isolation;
 
 use super::changes::lock;
@@ -35,7 +36,9 @@ pub(super) enum Place {
 
 /// A snapshot of the partition state that a read needs.
 pub(super) struct Plan {
-    segment: Arc<Segment>,
+    pub segment: Arc<Segment>,
+    /// The readable part of the segment, against which unverified bytes are checked.
+    extent: Extent,
     start: Place,
     size_bytes: u64,
     /// The offset after the last readable record in the segment.
@@ -57,7 +60,8 @@ pub(super) struct Plan {
 
 /// The transaction index entries that may overlap a read, in files and in memory.
 pub(super) struct AbortedPlan {
-    segments: Vec<Arc<Segment>>,
+    /// Each segment with the digest of its rows, if the file is complete.
+    segments: Vec<(Arc<Segment>, Option<u32>)>,
     rows: Vec<AbortedTxnRow>,
     /// The end offset of the records visible to the read.
     end_offset: i64,
@@ -73,7 +77,7 @@ impl AbortedPlan {
             // Index rows are ordered by the last offset of their transactions.
             let is_past_dropped = kept.get(0).is_some_and(|first| first.last_offset <= offset);
             if aborted.dropped_len() > 0 && !is_past_dropped {
-                segments.push(Arc::clone(segment));
+                segments.push((Arc::clone(segment), None));
             }
             rows.extend(kept.iter().filter(|row| row.last_offset >= offset));
         };
@@ -81,7 +85,7 @@ impl AbortedPlan {
         for closed in &log.closed[number..] {
             match &closed.unsettled {
                 Some(unsettled) => in_memory(&closed.segment, &unsettled.aborted),
-                None if closed.has_aborted => in_files.push(Arc::clone(&closed.segment)),
+                None if closed.has_aborted => in_files.push((Arc::clone(&closed.segment), Some(closed.aborted_digest))),
                 None => {}
             }
         }
@@ -122,14 +126,18 @@ impl AbortedPlan {
             row.last_stable_offset >= end_offset
         };
         let mut is_complete = false;
-        for segment in &self.segments {
+        for (segment, digest) in &self.segments {
             if is_complete {
                 break;
             }
             if reach == Reach::Memory {
                 return Err(io::ErrorKind::WouldBlock.into());
             }
-            is_complete = segment.aborted_rows(files)?.iter().any(&mut take);
+            let rows = match digest {
+                Some(digest) => segment.verified_aborted_rows(files, *digest)?,
+                None => segment.aborted_rows(files)?,
+            };
+            is_complete = rows.iter().any(&mut take);
         }
         if !is_complete {
             // The remaining rows, including those of the active segment, are in memory.
@@ -158,7 +166,7 @@ impl Partition {
     /// watermark.
     ///
     /// # Errors
-    /// `OffsetOutOfRange`, `FencedLeaderEpoch`, `UnknownLeaderEpoch`, `NotLeader`, `LogOffline`, `CorruptBatch`,
+    /// `OffsetOutOfRange`, `FencedLeaderEpoch`, `UnknownLeaderEpoch`, `NotLeader`, `LogOffline`, `CorruptRecords`,
     /// `Storage`.
     pub fn read(
         &self,
@@ -201,8 +209,8 @@ impl Partition {
         current_leader_epoch: i32,
         last_fetched_epoch: i32,
     ) -> Result<ReadResult> {
-        let mut from = offset;
-        for attempt in 1.. {
+        let (mut from, mut attempts) = (offset, 1);
+        loop {
             let planned = {
                 let state = lock(&self.state);
                 self.check_online(&state)?;
@@ -232,41 +240,31 @@ impl Partition {
                     }
                     None => return Ok(head),
                 },
-                Err(error) if error.kind() == io::ErrorKind::NotFound && attempt < ATTEMPTS_MAX => {}
-                Err(source) => return Err(self.read_error(&segment, "reading records", source)),
+                // Retention or the cleaner has removed the segment, or else it is corrupt. The next plan knows which.
+                Err(source) if attempts < ATTEMPTS_MAX && Fault::suspect(&source, 0).is_some() => {
+                    if reach == Reach::Memory {
+                        return Err(Error::storage("reading records")(io::ErrorKind::WouldBlock.into()));
+                    }
+                    attempts += 1;
+                    self.recheck_after(&segment, &source)?;
+                }
+                Err(source) => return Err(Error::storage("reading records")(source)),
             }
         }
-        unreachable!("the loop ends by returning")
     }
 
-    /// Logs a warning about missing offsets between segments, once per gap. Gaps are expected only in a compacted log.
+    /// Logs a warning about missing offsets between segments, once per gap. Such a gap is in a log that another
+    /// program wrote, or that was compacted in the past.
     fn warn_of_gap(&self, from: i64, next_base_offset: i64) {
         let mut state = lock(&self.state);
-        let place = (next_base_offset, 0);
-        if !state.log.config.cleanup_policy.compact && state.reported_corruption.replace(place) != Some(place) {
+        if !state.log.config.cleanup_policy.compact
+            && state.reported_gap.replace(next_base_offset) != Some(next_base_offset)
+        {
             let (topic_partition, last) = (&self.topic_partition, next_base_offset - 1);
             self.dir.warn(&format!(
                 "no segment of {topic_partition} holds the offsets {from} to {last}"
             ));
         }
-    }
-
-    /// Converts the error of a failed segment read. An invalid batch is reported as corruption, because a client would
-    /// retry a storage error forever. It is logged once per position.
-    pub(super) fn read_error(&self, segment: &Segment, doing: &'static str, source: io::Error) -> Error {
-        let Some(bad) = source.get_ref().and_then(|cause| cause.downcast_ref::<BadBatch>()) else {
-            return Error::Storage { doing, source };
-        };
-        let (base_offset, position) = (segment.base_offset(), bad.position);
-        let error = Error::CorruptBatch {
-            file: format!("{}/{base_offset:020}.log", self.topic_partition),
-            position,
-            reason: bad.error.to_string(),
-        };
-        if lock(&self.state).reported_corruption.replace((base_offset, position)) != Some((base_offset, position)) {
-            self.dir.warn(&error.to_string());
-        }
-        error
     }
 
     pub(super) fn plan(
@@ -330,6 +328,7 @@ impl Partition {
         if from < log.log_start_offset {
             return Ok(Planned::Remote(head));
         }
+        let limit = limit.min(self.next_corrupt_offset(state, from)?);
         let number = log.segment_number(from);
         let end = state.known_end(isolation);
         let end_is_known = limit == end.offset;
@@ -367,6 +366,7 @@ impl Partition {
         let aborted = (isolation == Isolation::ReadCommitted).then(|| AbortedPlan::from(log, number, offset, limit));
         Ok(Planned::Read(Box::new(Plan {
             segment: Arc::clone(segment),
+            extent: log.extent(number),
             start,
             size_bytes,
             end_offset: next_base_offset.map_or(limit, |next| next.min(limit)),
@@ -417,10 +417,15 @@ impl Partition {
             Place::InIndex => {
                 let relative_offset = offset - segment.base_offset();
                 let position = index()?.position_for(relative_offset);
-                find_offset(reach, &*file, u64::from(position), bound, offset)?
+                let bytes = u64::from(position)..bound;
+                find_indexed_offset(reach, &*file, bytes, segment.base_offset(), offset)?
             }
         };
-        let Some(start) = found else { return Ok(Err(head)) };
+        let Some(start) = found else {
+            // Offsets are skipped only if they may be absent.
+            plan.extent.check_gap(offset..plan.end_offset)?;
+            return Ok(Err(head));
+        };
         let end = match plan.limit {
             None => bound,
             Some(limit) => find_offset(reach, &*file, start, bound, limit)?.unwrap_or(bound),
@@ -441,6 +446,11 @@ impl Partition {
                 Some(trim) if trim > start && trim - start <= max_bytes as u64 => trim - start,
                 _ => first_batches(reach, &*file, start, end, max_bytes, min_one)?,
             };
+        }
+        if len > 0 && segment.is_unverified(start..start + len) {
+            // Not every client verifies checksums, and none can verify a base offset.
+            plan.extent.verify(reach, &*file, start..start + len, offset)?;
+            segment.set_verified(start..start + len);
         }
         if len > 0 {
             let (readable, readable_bytes) = (plan.end_offset.abs_diff(offset), (end - start).max(len));

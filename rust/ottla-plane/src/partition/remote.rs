@@ -491,7 +491,8 @@ impl Partition {
             if !is_fresh {
                 io.on_truncate();
                 let was_checkpointed = io.cell.log_start_offset.swap(0, Ordering::Relaxed) > 0;
-                if was_checkpointed || io.cell.synced_offset() > 0 {
+                if was_checkpointed || io.cell.synced_offset() > 0 || io.cell.contents().is_some() {
+                    io.cell.clear_contents();
                     io.cell.set_recovery_point(0);
                     self.dir.write_checkpoints()?;
                 }

@@ -181,6 +181,6 @@ fn loss_of_synced_data_is_reported() {
     let dir = LogDir::open(&dir_options(Arc::new(RealFs), &scratch.0)).unwrap();
     let _partition = open(&dir, "t", LogConfig::default());
     let reported = dir.drain_warnings();
-    let expected = "t-0: the log ends at 0, but everything below 2 had been synced: the disk has lost it";
+    let expected = "t-0: offsets 0 to 1 are corrupt: 00000000000000000000.log is missing or empty";
     assert!(reported.iter().any(|line| line == expected), "{reported:?}");
 }

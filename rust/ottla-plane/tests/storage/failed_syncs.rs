@@ -180,14 +180,15 @@ fn a_log_goes_offline_before_its_failed_sync_is_recorded_on_disk() {
 }
 
 #[test]
-fn a_corrupt_log_is_not_rewritten_on_each_attempt() {
+fn a_rejected_log_is_not_rewritten_on_each_attempt() {
     let fs = SimFs::new(1);
     let dir = open_dir(&fs);
     let partition = open(&dir, "t", LogConfig::default());
     for _ in 0..RECORDS {
         commit(&dir, &partition, &send(&partition).unwrap());
     }
-    fs.flip_bit(Path::new("/log/t-0/00000000000000000000.log"), 200, 0)
+    // The first batch now seems to have a later format.
+    fs.flip_bit(Path::new("/log/t-0/00000000000000000000.log"), 16, 0)
         .unwrap();
     for _ in 0..2 {
         fs.restart(Crash::ProcessDies);

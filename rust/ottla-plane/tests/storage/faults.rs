@@ -379,7 +379,7 @@ fn a_torn_tail_is_truncated_and_reported() {
 }
 
 #[test]
-fn corruption_followed_by_valid_batches_fences_the_partition() {
+fn corruption_followed_by_valid_batches_is_not_a_torn_write() {
     let whole = SimFs::new(1);
     crashed(&whole);
     let path = last_log(&whole);
@@ -407,6 +407,16 @@ fn corruption_followed_by_valid_batches_fences_the_partition() {
                     fenced += 1;
                 }
                 Err(error) => panic!("{error} for byte {position}"),
+                Ok(partition) if !partition.corrupt_ranges().is_empty() => {
+                    assert_eq!(
+                        partition.offsets().log_end_offset,
+                        30,
+                        "byte {position} after {crash:?}"
+                    );
+                    let kept = fs.paths().into_iter().find(|path| path.starts_with("/log/t-0/corrupt"));
+                    assert_eq!(fs.read(&kept.unwrap()).unwrap().len(), content.len());
+                    fenced += 1;
+                }
                 Ok(partition) => {
                     // Two cases are not reported: corruption in the last batch looks like a torn write, and no checksum
                     // covers the leader epoch.
@@ -444,17 +454,11 @@ fn a_lost_sync_is_detected_after_a_power_failure_at_the_latest() {
         fs.restart(Crash::PowerFails);
         let dir = open_dir(&fs);
         // Data lost to a falsely reported sync cannot be restored, but the loss must never be silent.
-        match try_open(&dir, "t", config) {
-            Err(Error::Corrupt { .. }) => {}
-            Err(error) => panic!("{error}"),
-            Ok(partition) => {
-                let end = partition.offsets().log_end_offset;
-                assert!(
-                    end == 10 || !partition.recovery_report().notes.is_empty(),
-                    "{end}, seed {seed}"
-                );
-                check_prefix(&partition);
-            }
+        let partition = open(&dir, "t", config);
+        assert_eq!(partition.offsets().log_end_offset, 10, "seed {seed}");
+        match partition.corrupt_ranges().first() {
+            Some(range) => assert!(range.first_offset >= 5, "seed {seed}"),
+            None => check_prefix(&partition),
         }
     }
 }

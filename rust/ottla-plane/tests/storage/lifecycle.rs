@@ -219,20 +219,26 @@ fn a_clean_shutdown_in_an_earlier_boot_counts_only_if_the_log_ends_at_its_recove
     let partition = open(&dir, "t", LogConfig::default());
     let report = partition.recovery_report();
     assert!(report.scanned_bytes > 0);
-    assert!(
-        report.notes[0].contains("the log ends at 2, but everything below 3 had been synced"),
-        "{report:?}"
-    );
+    assert!(report.notes[0].contains("offsets 2 to 2 are corrupt"), "{report:?}");
     let fs = stopped_before_a_boot(3);
     cut_file(&fs, 2 * BATCH_BYTES);
     fs.flip_bit(Path::new(FIRST_SEGMENT), BATCH_BYTES - 1, 0).unwrap();
-    let error = try_open(&open_dir(&fs), "t", LogConfig::default()).unwrap_err();
-    assert!(matches!(error, Error::Corrupt { position: 0, .. }), "{error}");
+    let partition = open(&open_dir(&fs), "t", LogConfig::default());
+    let first_offsets: Vec<_> = partition
+        .corrupt_ranges()
+        .iter()
+        .map(|range| range.first_offset)
+        .collect();
+    assert_eq!(first_offsets, [0, 2]);
 }
 
 #[test]
 fn records_that_replace_lost_ones_do_not_count_as_synced() {
     let fs = stopped_before_a_boot(3);
+    // Without a manifest, as in a directory of Apache Kafka, the log continues at its actual end.
+    for name in ["/log/log-manifest", "/log/log-manifest.copy"] {
+        fs.corrupt(Path::new(name), None);
+    }
     cut_file(&fs, 2 * BATCH_BYTES);
     let dir = open_dir(&fs);
     let partition = open(&dir, "t", LogConfig::default());
@@ -247,7 +253,7 @@ fn records_that_replace_lost_ones_do_not_count_as_synced() {
 }
 
 #[test]
-fn every_startup_rejects_a_corrupt_partition_until_it_is_repaired() {
+fn every_startup_rejects_a_partition_of_a_later_format_until_it_is_replaced() {
     let fs = SimFs::new(1);
     let config = LogConfig {
         segment_bytes: 4 * BATCH_BYTES as u32,
@@ -262,8 +268,8 @@ fn every_startup_rejects_a_corrupt_partition_until_it_is_repaired() {
     settle(&dir, &[&corrupt, &whole]);
     fs.sync_all(Path::new("/log")).unwrap();
     fs.restart(Crash::PowerFails);
-    let middle = BATCH_BYTES + BATCH_BYTES / 2;
-    fs.flip_bit(Path::new(FIRST_SEGMENT), middle, 3).unwrap();
+    let magic_at = BATCH_BYTES + 16;
+    fs.flip_bit(Path::new(FIRST_SEGMENT), magic_at, 0).unwrap();
     let mut scanned = Vec::new();
     for _ in 0..3 {
         let dir = open_dir(&fs);
@@ -278,7 +284,7 @@ fn every_startup_rejects_a_corrupt_partition_until_it_is_repaired() {
         scanned[1..].iter().all(|bytes| *bytes < all),
         "the other is scanned in full once: {scanned:?}"
     );
-    fs.flip_bit(Path::new(FIRST_SEGMENT), middle, 3).unwrap();
+    fs.flip_bit(Path::new(FIRST_SEGMENT), magic_at, 0).unwrap();
     for is_suspect in [true, false] {
         let dir = open_dir(&fs);
         let partition = open(&dir, "t", config.clone());

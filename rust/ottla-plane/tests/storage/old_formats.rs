@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use ottla_log::config::{CleanupPolicy, LogConfig};
-use ottla_log::error::{Error, Result};
+use ottla_log::error::Result;
 use ottla_log::fs::{LogFs, OpenMode};
 use ottla_log::log_dir::LogDir;
 use ottla_log::sim_fs::SimFs;
@@ -260,11 +260,13 @@ fn corruption_followed_by_legacy_messages_is_not_a_torn_write() {
     let mut bytes = segment();
     bytes[20] ^= 1;
     let (fs, _dir, partition) = planted(&bytes, LogConfig::default());
-    assert!(
-        matches!(partition, Err(Error::Corrupt { position: 0, .. })),
-        "{partition:?}"
-    );
-    assert_eq!(fs.read(Path::new(LOG)).unwrap(), bytes);
+    let partition = partition.unwrap();
+    let ranges = partition.corrupt_ranges();
+    assert_eq!((ranges.len(), ranges[0].first_offset), (1, 0));
+    let served = read(&partition, ranges[0].end_offset, 1 << 20);
+    assert!(served.len() > bytes.len() / 2 && bytes.ends_with(&served));
+    let kept = Path::new(LOG).with_file_name("corrupt/00000000000000000000.0.log");
+    assert_eq!(fs.read(&kept).unwrap(), bytes);
 }
 
 /// Apache Kafka 4.3.1 differs here: it truncates a batch in an unknown format.

@@ -78,6 +78,9 @@ impl Partition {
             }
             let start_offset = offsets.start.max(state.log_start_offset()).min(offsets.end);
             state.log.log_start_offset = start_offset;
+            io.cell
+                .update_contents(self.topic_id, |contents| contents.allow_foreign_below(offsets.end));
+            state.log.record_contents();
             io.cell.log_start_offset.store(start_offset, Ordering::Relaxed);
             if io.cell.clean_offset().is_some() {
                 io.cell.set_clean_offset(start_offset);

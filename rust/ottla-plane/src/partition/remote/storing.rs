@@ -41,10 +41,15 @@ impl Partition {
                 self.plan(&state, offset, offset, left_bytes, Isolation::LogEnd, -1)?
             };
             let Planned::Read(plan) = planned else { break };
-            let bound = plan.bound;
+            let (bound, segment) = (plan.bound, Arc::clone(&plan.segment));
             from = plan.next_base_offset;
             let read = self.execute(Reach::Disk, *plan, offset, left_bytes, true);
-            let read = read.map_err(Error::storage("reading records for the bucket"))?;
+            let read = read.map_err(|source| {
+                let rechecked = self.recheck_after(&segment, &source);
+                rechecked
+                    .err()
+                    .unwrap_or(Error::storage("reading records for the bucket")(source))
+            })?;
             for slice in read.map(|read| read.slices).unwrap_or_default() {
                 let range = slice.position..slice.position + slice.len as u64;
                 left_bytes = left_bytes.saturating_sub(slice.len);
