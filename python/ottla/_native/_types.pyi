@@ -22,6 +22,8 @@ class LogDirInfo(TypedDict):
     cluster_id: str
     was_clean: bool
     """Whether the last shutdown was clean, so that no recovery scan was needed."""
+    has_lost_power: bool
+    """Whether the last run ended with its host, so that unsynced records may be lost. Also true of a new directory."""
     had_failed_logs: bool
     """Whether the last run had logs that failed or could not be opened. They may have lost records."""
     journal_faults: list[str]

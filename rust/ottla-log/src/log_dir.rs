@@ -262,6 +262,11 @@ impl LogDir {
         self.last_shutdown == LastShutdown::Clean
     }
 
+    /// Returns whether the last run ended with its host, so that unsynced records may be lost.
+    pub fn has_lost_power(&self) -> bool {
+        self.last_shutdown == LastShutdown::PowerFailed
+    }
+
     /// Returns whether the last run left logs that had failed, or that it could not open.
     pub fn had_failed_logs(&self) -> bool {
         self.had_failed_logs

@@ -453,6 +453,7 @@ impl DataPlane {
             description.set_item("directory_id", &dir.meta().directory_id)?;
             description.set_item("cluster_id", &dir.meta().cluster_id)?;
             description.set_item("was_clean", was_clean)?;
+            description.set_item("has_lost_power", dir.has_lost_power())?;
             description.set_item("had_failed_logs", dir.had_failed_logs())?;
             description.set_item("journal_faults", dir.journal_faults())?;
             description.set_item("tail_bytes", dir.tail_bytes())?;
