@@ -1,8 +1,9 @@
-"""Detection of changed files, for certificates and passwords that are reloaded while a server runs."""
+"""Syncing of files, and detection of changed certificates and passwords that are reloaded while a server runs."""
 
 from __future__ import annotations
 
 import os
+from pathlib import Path
 from typing import Final
 
 TLS_SECRET_FILES: Final = ("tls.key", "tls.crt")
@@ -24,3 +25,12 @@ def _version(path: str) -> tuple[int, int, int] | None:
     except OSError:
         return None
     return found.st_ino, found.st_size, found.st_mtime_ns
+
+
+def sync_path(path: Path) -> None:
+    """Make a file's contents or a directory's entries survive a power failure. Blocking. May raise `OSError`."""
+    descriptor = os.open(path, os.O_RDONLY)
+    try:
+        os.fsync(descriptor)
+    finally:
+        os.close(descriptor)

@@ -6,6 +6,8 @@ import os
 import stat
 from pathlib import Path
 
+from ottla._common.files import sync_path
+
 
 def check_owner(path: Path) -> None:
     """Check that a path, and its target if it is a symbolic link, belongs to this user or to root.
@@ -41,7 +43,7 @@ def make_private(directory: Path) -> None:
 
 
 def write_private(path: Path, data: bytes, *, keep_access: bool = False) -> None:
-    """Atomically write a file that only its owner can read.
+    """Atomically and durably write a file that only its owner can read.
 
     Args:
         path: The file.
@@ -63,3 +65,4 @@ def write_private(path: Path, data: bytes, *, keep_access: bool = False) -> None
         file.flush()
         os.fsync(descriptor)
     temporary.replace(path)
+    sync_path(path.parent)

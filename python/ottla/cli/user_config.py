@@ -12,6 +12,7 @@ from typing import Any, Final
 
 import typer
 
+from ottla._common.files import sync_path
 from ottla._config.client_file import CONNECT_PREFIX, REGISTRY_PREFIX, SERVERS_KEY, password_login, write_client_config
 from ottla.cli.output import print_notice
 from ottla.client._environment import BASIC_SOURCE, ClientConfig, Service, is_confidential, load_client_config
@@ -40,6 +41,7 @@ def writing_user_config(path: Path, servers: str, user: str, password: str, mech
         write_client_config(pending, _properties(config, servers, password_login(user, password, mechanism)))
         yield
         pending.replace(path)
+        sync_path(path.parent)  # the brokers have stored the password, and this may be its only copy
     finally:
         pending.unlink(missing_ok=True)
 

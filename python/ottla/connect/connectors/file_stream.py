@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from itertools import accumulate
 from typing import IO, Annotated
 
+from ottla._common.files import sync_path
 from ottla.connect.access import current
 from ottla.connect.api import (
     STRING,
@@ -159,6 +160,8 @@ class FileStreamSinkTask(SinkTask[FileStreamSinkConfig]):
         try:
             self._file = sys.stdout.buffer if path is None else allowed_path(path).open("ab")
             self._is_regular = path is not None and os.path.isfile(path)
+            if path is not None and self._is_regular:  # a new file's name must be as durable as its lines' offsets
+                sync_path(allowed_path(path).parent)
         except OSError as error:
             raise ConnectError(f"{path} cannot be written: {error.strerror}") from error
 

@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from ottla._common.extras import needs_extra
+from ottla._common.files import sync_path
 from ottla.streams.runtime.disk import FILE_NAME
 from ottla.streams.runtime.layout import TaskId
 
@@ -75,6 +76,7 @@ class Snapshots:
             return False
         for path in directory.glob(f"{FILE_NAME}*"):
             path.unlink()
+        sync_path(partial)  # its changelog offsets must not survive a power failure without its rows
         partial.rename(target)
         return True
 
@@ -106,6 +108,7 @@ class Snapshots:
         partial.parent.mkdir(parents=True, exist_ok=True)
         try:
             shutil.copyfile(source, partial)
+            sync_path(partial)
             partial.rename(partial.with_name(name))
         finally:
             partial.unlink(missing_ok=True)

@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Annotated
 
+from ottla._common.files import sync_path
 from ottla.connect.api import ConnectError, Setting
 from ottla.connect.connectors.files.config import FilesConfig
 from ottla.connect.connectors.files.task import FilesTask
@@ -23,19 +24,11 @@ class LocalConfig(FilesConfig):
     path: Annotated[str, Setting("A record's subdirectory, with `{topic}`, `{value.FIELD}`, `{time:yyyy-MM-dd}`.")] = ""
 
 
-def _sync(path: Path) -> None:
-    descriptor = os.open(path, os.O_RDONLY)
-    try:
-        os.fsync(descriptor)
-    finally:
-        os.close(descriptor)
-
-
 def _make_directory(path: Path) -> None:
     if not path.is_dir():
         _make_directory(path.parent)
         path.mkdir(exist_ok=True)
-        _sync(path.parent)
+        sync_path(path.parent)
 
 
 class LocalStore:
@@ -80,18 +73,18 @@ class LocalStore:
             except OSError:
                 file.unlink(missing_ok=True)  # a partial file must not keep the disk full
                 raise
-            _sync(file)
+            sync_path(file)
 
     def create(self, path: str, content: bytes) -> None:
         self.write(temporary := f"{path}-{uuid.uuid4().hex}", content)
         with self._at(path) as file, suppress(FileExistsError, FileNotFoundError):
             file.hardlink_to(allowed_path(self._root / temporary))
-            _sync(file.parent)
+            sync_path(file.parent)
 
     def move(self, source: str, target: str) -> None:
         with self._at(target) as file, suppress(FileNotFoundError):
             allowed_path(self._root / source).replace(file)
-            _sync(file.parent)
+            sync_path(file.parent)
 
     def delete(self, path: str) -> None:
         with self._at(path) as file:
