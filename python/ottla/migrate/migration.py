@@ -250,6 +250,7 @@ class Migration:
         there = {view.name: view for view in await self._target.topics.list_topics()}
         promoted = [topic for topic in (await self._mirrors.describe(views)).topics if topic.is_promoted]
         ends = await promotion_offsets(self._target, promoted)
+        copied = {TopicPartition(t.name, p.partition_index): p.copied_offset for t in promoted for p in t.partitions}
 
         def count(records: int) -> None:
             self.verified = (self.verified or 0) + records
@@ -273,6 +274,8 @@ class Migration:
                         *networks, at, is_compacted=compacted[at.topic], end_max=ends.get(at), on_records=count
                     )
                     self.uncopied |= {at: lag} if lag else {}
+                    if lag and not found and ends.get(at, math.inf) < copied.get(at, -1):
+                        found = f"it was copied up to offset {copied[at]}, but has lost the records from {ends[at]} on"
                 except (KafkaError, MigrationError) as error:
                     found = f"it cannot be compared: {error}"
                 if found:

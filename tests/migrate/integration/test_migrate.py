@@ -20,9 +20,11 @@ from ottla.client import EARLIEST, OffsetAndMetadata, ResourceType, TopicPartiti
 from ottla.client.sync import Consumer, Producer
 from ottla.errors import KafkaError
 from ottla.migrate import copier, migration
+from ottla.testing.broker import BrokerProcess
 from ottla.testing.embedded import EmbeddedBroker
 from tests.kit.buckets import bucket_settings, listed, numbered, produce
 from tests.kit.commands import Ottla
+from tests.kit.cuts import Tails
 from tests.kit.migration import ORDERS, fill, following, log_end, stored, unread, write
 from tests.kit.waiting import wait_until
 
@@ -253,3 +255,18 @@ def test_the_progress_bar() -> None:
 )
 def test_wrong_options_are_rejected(ottla: Ottla, options: list[str]) -> None:
     assert ottla("migrate", "--from", "localhost:1", *options).status == 2
+
+
+@pytest.mark.slow
+def test_verify_fails_if_a_promoted_topic_has_lost_copied_records(
+    old: EmbeddedBroker, run: Any, tmp_path: Path
+) -> None:
+    old.create_topic("events")
+    produce(old.bootstrap_servers, "events", [b"one", b"two"])
+    with BrokerProcess(tmp_path / "target", settings={"ottla.unsafe.skip.syncs": "true"}) as target:
+        tails = Tails(target, "events-0")
+        run(old, target, "--topics", "events", "--promote")
+        tails.lose()
+        target.start()
+        error = run(old, target, "--topics", "events", "--verify", status=1).err
+    assert "it was copied up to offset 2, but has lost the records from 0 on" in error
