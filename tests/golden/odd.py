@@ -56,7 +56,7 @@ def bends(
 
 def _bent_fields(value: Any) -> Iterator[Bending]:
     for field in fields_by_age(type(value)):
-        if field.name == "include_member_events":
+        if field.name in ("include_member_events", "sync_required_by"):
             continue  # Ottla's own tagged field: Kafka has no response to compare
         for what, odd in _odd(
             getattr(value, field.name), is_nullable="None" in type(value).__annotations__[field.name]

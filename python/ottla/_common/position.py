@@ -75,7 +75,7 @@ def divergence(topic: str, partition: int, stored: Position, end: Position) -> D
 
 
 def restores_of(leader_epoch: int) -> int:
-    """Return a number that grows with each restore of a partition's cluster."""
+    """Return a number that grows with each restore of a partition, and with each power failure if it is not synced."""
     return max(leader_epoch, 0) // RESTORE_EPOCH_STEP
 
 

@@ -8,6 +8,8 @@ from __future__ import annotations
 
 from typing import Final
 
+from ottla._common.topics import SYNC_ENABLE
+
 QUEUE_GROUP: Final = "ottla.queue.group"
 """The topic setting that marks a queue, and names the share group whose unfinished records retention keeps."""
 QUEUE_MAX_BYTES: Final = "ottla.queue.max.bytes"
@@ -78,7 +80,12 @@ def redrive_group(queue: str) -> str:
 
 def queue_configs(queue: str, *, max_bytes: int | None = None) -> dict[str, str]:
     """Return the topic settings with which a queue is created."""
-    configs = {QUEUE_GROUP: queue, "cleanup.policy": "delete", "unclean.leader.election.enable": "false"}
+    configs = {
+        QUEUE_GROUP: queue,
+        "cleanup.policy": "delete",
+        "unclean.leader.election.enable": "false",
+        SYNC_ENABLE: "true",
+    }
     return configs if max_bytes is None else {**configs, QUEUE_MAX_BYTES: str(max_bytes)}
 
 
@@ -91,4 +98,5 @@ def delay_topic_configs(queue: str) -> dict[str, str]:
         "retention.bytes": "-1",
         "retention.ms": "-1",
         "unclean.leader.election.enable": "false",
+        SYNC_ENABLE: "true",
     }

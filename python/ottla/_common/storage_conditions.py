@@ -18,3 +18,7 @@ class ConditionKind(StrEnum):
     """The replica removed records below its high watermark from its log, and keeps them in `path`."""
     LOST = "lost"
     """A power failure took records that had not been synced."""
+    POSSIBLY_LOST = "possibly_lost"
+    """An unsynced log ended at `first_offset` after a power failure. Whether it had been longer is not known."""
+    UNSYNCED = "unsynced"
+    """A topic is not synced, although a queue, a coordinator or a service relies on that."""

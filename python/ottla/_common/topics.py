@@ -18,6 +18,10 @@ ELECTION_ACCEPT_LOSS: Final = 100
 """Ottla's election type in ElectLeaders: like an unclean election, but a partition without a live log starts empty."""
 BACKUP: Final = "ottla.backup.enable"
 """The topic setting that has a cluster with a bucket back a topic up as it does its internal topics."""
+SYNC_ENABLE: Final = "ottla.sync.enable"
+"""The key of a topic, and of its default on a broker, that makes the high watermark wait for syncs."""
+SYNC_REQUIRED_BY: Final = "ottla.sync.required.by"
+"""The topic setting that names what relies on the topic's syncs. Brokers warn if they are turned off."""
 
 _SERVICE_TOPIC: Final = re.compile(r"_schemas|(.*[._-])?connect[._-](.*[._-])?(configs?|offsets?|status(es)?)")
 _LEGAL: Final = re.compile(r"[a-zA-Z0-9._-]+")

@@ -241,6 +241,7 @@ _SCRUB_PROGRESS: Final = _make_class(
         "last_pass_ms": _field("int64", -1),
     },
 )
+_METADATA_REQUEST: Final = {"MetadataRequest": _append(sync_required_by=_custom_field(0, str, "", kafka_type="string"))}
 _LOG_DIRS_REQUEST: Final = {
     "DescribeLogDirsRequest": _append(
         include_remote=_custom_field(0, bool, False, kafka_type="bool"),
@@ -274,6 +275,7 @@ _SHARE_DELIVERIES: Final = _make_class(
 _INCLUDE_DELIVERIES: Final = _append(include_deliveries=_custom_field(0, bool, False, kafka_type="bool"))
 _DELIVERIES: Final = _append(deliveries=_custom_field(0, _struct(_SHARE_DELIVERIES, is_array=True)[0], ()))
 _EXTENDED: Final[Mapping[tuple[ApiKey, int, Side], Mapping[str, Change]]] = {
+    **{(ApiKey.METADATA, version, "request"): _METADATA_REQUEST for version in range(9, 14)},
     (ApiKey.DESCRIBE_SHARE_GROUP_OFFSETS, 1, "request"): {"DescribeShareGroupOffsetsRequest": _INCLUDE_DELIVERIES},
     (ApiKey.DESCRIBE_SHARE_GROUP_OFFSETS, 1, "response"): {"DescribeShareGroupOffsetsResponsePartition": _DELIVERIES},
     (ApiKey.READ_SHARE_GROUP_STATE_SUMMARY, 1, "request"): {"ReadShareGroupStateSummaryRequest": _INCLUDE_DELIVERIES},

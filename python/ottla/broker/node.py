@@ -52,6 +52,7 @@ from ottla.broker.network.metrics import network_families
 from ottla.broker.observability.event_log import EventLog
 from ottla.broker.observability.metrics import Family, Metrics
 from ottla.broker.queues.wiring import Queues
+from ottla.broker.replication.losses import Losses
 from ottla.broker.replication.settings import configure_replication
 from ottla.broker.replication.wiring import Replication
 from ottla.broker.rpc.broker_peers import BrokerPeers
@@ -211,6 +212,7 @@ class BrokerServer:
             self._metadata.wait_taken_over = self._remote.runtime.wait_taken_over
             self._storage.bucket = self._remote
         leaders = self._replication.leaders
+        self._losses = Losses(plane, publisher, controller, self._storage.report)
         self._share = Share(
             handlers,
             plane,
@@ -224,6 +226,7 @@ class BrokerServer:
         self._groups = Groups(
             handlers, plane, publisher, controller, request_batch=request_batch, leaders=leaders, share=self._share
         )
+        self._share.partitions.on_lost = self._groups.coordinator.on_lost = self._losses.on_revealed
         self._transactions = Transactions(
             handlers,
             plane,
@@ -260,6 +263,8 @@ class BrokerServer:
         configure_replication(self._plane, self._dirs.node_id, published)
         self._security.on_published(published)
         self._storage.assignments.on_published(published)
+        self._storage.unsynced.on_published(published)
+        self._losses.on_published(published)
         if self._remote is not None:
             self._remote.runtime.on_published(published)
         self._groups.coordinator.on_published(published)
@@ -310,6 +315,7 @@ class BrokerServer:
         await in_thread(self._storage.strays.count_all)
         services.start_soon(self._replication.manager.run)
         await self._controller.seed_defaults(publisher)
+        await self._losses.on_startup(found)
 
         begin = partial(last_registration.begin, publisher.incarnation_id, publisher.registration, found)
         await self._metadata.lifecycle.start(previous_broker_epoch=await in_thread(begin))
@@ -320,6 +326,7 @@ class BrokerServer:
         self._replication.start(services)
         services.start_soon(self._storage.assignments.run)
         services.start_soon(self._storage.moves.run)
+        services.start_soon(self._losses.run)
 
         # Wait briefly for the coordinators to load, or the first clients would get errors and back off.
         with trio.move_on_after(LOADING_TIMEOUT_S):

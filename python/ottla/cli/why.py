@@ -131,11 +131,14 @@ def queue(
     Example: ottla why queue emails
     """
     from ottla.console.health import of_controller, of_partitions, of_transaction, worst_first
+    from ottla.console.storage_health import of_storage
 
     snapshot = _watch(bootstrap_server, sample, topic=name, is_queue=True)
     state, now_ms = snapshot.queues.get(name), snapshot.seen_ms
     found = [*of_controller(snapshot), *of_partitions(snapshot, snapshot.degraded, now_ms)]
     found += [of_transaction(snapshot, transaction, now_ms) for transaction in snapshot.transactions.values()]
+    for part in sorted(_with_queue_parts([name])):
+        found += of_storage(snapshot, now_ms, part)
     is_unhealthy = any(finding.severity == "bad" for finding in found)
     found += [each for each in (state.findings if state else ()) if not (is_unhealthy and each.severity == "good")]
     _print(worst_first(found), as_json=as_json, otherwise=f"Could not read the queue {name}.")

@@ -12,7 +12,8 @@ Applications need only `ottla.client`. This module adds:
   `discard_cancelled_errors` clears the errors that a producer keeps after cancelled waits. `wait_for_schema` waits for
   a lookup in a schema registry. `record_batch` converts the result of `Consumer.poll_raw` to Arrow.
 - Topics: `create_service_topic` lowers the replication factor in a cluster that is too small for it.
-  `ensure_service_topic` accepts one that exists. `ensure_state_topic` also has it compacted and backed up.
+  `ensure_service_topic` accepts one that exists. `ensure_state_topic` also has it compacted, synced and backed up.
+  `create_synced` adds `ottla.sync.enable=true` where the brokers know it, and a `SyncWatch` warns if it is turned off.
 - Typed topics: a `Binder` gives a `Topic`'s `TopicSerde` a registry. The keys of a captured table
   then have `CapturedKeys`. For type checkers, a `TopicName` is a `str` and no `Topic`.
 - Dead letters: `write_dead_letter` writes one of any size, given a producer with `DEAD_LETTER_PRODUCER`.
@@ -43,7 +44,7 @@ __all__ = [
     "records_of", "ensure_state_topic", "submit", "load_client_config", "wait_for_schema",
     "DEAD_LETTER_PRODUCER", "DEAD_LETTER_TOPIC", "LARGE_LETTER_BYTES", "admit_dead_letter", "error_headers",
     "letter_bytes", "write_dead_letter", "BOOTSTRAP_NODE", "Brokers", "ClientConfig", "Service", "missed_offsets",
-    "Handler",
+    "Handler", "SyncWatch", "create_synced",
     "continuing", "handling", "handling_batch", "handling_step", "in_current_trace", "is_tracing",
     "record_error", "trace_of", "with_trace",
     "Binder", "CapturedKeys", "TopicName", "TopicSerde",
@@ -51,6 +52,7 @@ __all__ = [
 
 if TYPE_CHECKING:
     from ottla.client._admin.service_topics import create_service_topic, ensure_service_topic, ensure_state_topic
+    from ottla.client._admin.synced_topics import SyncWatch, create_synced
     from ottla.client._configuration import ADMIN, CONSUMER, PRODUCER, Table
     from ottla.client._consumer.arrow import record_batch
     from ottla.client._consumer.base import missed_offsets
@@ -107,6 +109,7 @@ else:
         globals(),
         {
             "ottla.client._admin.service_topics": "create_service_topic ensure_service_topic ensure_state_topic",
+            "ottla.client._admin.synced_topics": "SyncWatch create_synced",
             "ottla.client._configuration": "ADMIN CONSUMER PRODUCER Table",
             "ottla.client._consumer.arrow": "record_batch",
             "ottla.client._consumer.base": "missed_offsets",

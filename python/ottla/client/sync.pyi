@@ -1339,7 +1339,8 @@ class Queues:
         Args:
             name: The name of the queue, of its topic and of its share group.
             partitions: Any number of workers share one partition. More partitions spread the load over brokers.
-            replication_factor: By default 3, or the number of brokers if that is lower.
+            replication_factor: By default 3, or the number of brokers if that is lower. With 3 or more, at least two
+                replicas must be in sync.
             max_attempts: The number of deliveries after which a job becomes a dead letter. The brokers' default is 5.
             backoff_ms: The wait before a job's second attempt. It doubles with each attempt, and has jitter.
             max_backoff_ms: The value at which the wait stops doubling.

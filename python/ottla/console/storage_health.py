@@ -9,6 +9,7 @@ from typing import Final
 
 from ottla._common.storage_conditions import ConditionKind
 from ottla._common.topic_partition import TopicPartition
+from ottla._common.topics import SYNC_ENABLE
 from ottla._protocol.messages.describe_log_dirs import ScrubProgress, StorageCondition
 from ottla.console.formatting import duration, size, some
 from ottla.console.snapshot import ClusterSnapshot, Finding
@@ -89,12 +90,29 @@ def _lost(group: _Group) -> Finding:
     return Finding("warning", what, group.lines, remedy, topic=group.topic)
 
 
+def _possibly_lost(group: _Group) -> Finding:
+    what = f"Broker {group.broker_id} may have lost records that were not synced: {group.places}"
+    remedy = (
+        "New records reuse these offsets, and groups that were beyond them continue there. Have the producers send"
+        f" their last records again. With {SYNC_ENABLE}=true, acknowledged records survive."
+    )
+    return Finding("warning", what, group.lines, remedy, topic=group.topic)
+
+
+def _unsynced(group: _Group) -> Finding:
+    what = f"Topics that need syncs are not synced: {group.places}"
+    command = shlex.join(["ottla", "configs", "set", "topic", group.conditions[0].topic, f"{SYNC_ENABLE}=true"])
+    return Finding("warning", what, group.lines, "For each, run:", command, topic=group.topic)
+
+
 _FINDINGS: Final[Mapping[str, Callable[[_Group], Finding]]] = {
     ConditionKind.CORRUPT: _corrupt,
     ConditionKind.REPAIRING: _repairing,
     ConditionKind.REPAIRED: _repaired,
     ConditionKind.SET_ASIDE: _set_aside,
     ConditionKind.LOST: _lost,
+    ConditionKind.POSSIBLY_LOST: _possibly_lost,
+    ConditionKind.UNSYNCED: _unsynced,
 }
 
 

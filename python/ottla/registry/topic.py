@@ -18,7 +18,7 @@ import msgspec
 import trio
 
 from ottla.client import Admin, Consumer, NewTopic, Producer, TopicPartition
-from ottla.client.lowlevel import ensure_state_topic
+from ottla.client.lowlevel import SyncWatch, ensure_state_topic
 from ottla.errors import ErrorCode, FencedError, KafkaError
 from ottla.registry.bounded import run_bounded
 from ottla.registry.changes import Change, Records
@@ -30,6 +30,7 @@ log = logging.getLogger("ottla.registry")
 
 REPLICATION_FACTOR: Final = 3
 POLL_TIMEOUT_MS: Final = 1000
+USER: Final = "the schema registry"
 WRITER_KEY: Final = encode_key(NOOP, "ottla.writer")
 """The key of a writer's announcement. Other registries ignore records of this type."""
 
@@ -74,6 +75,7 @@ class SchemasTopic:
         self._release = trio.Event()
         """Closes the producer."""
         self._consumer: Consumer
+        self._syncs: SyncWatch
         self._nursery: trio.Nursery
 
     @property
@@ -106,6 +108,8 @@ class SchemasTopic:
         await consumer.assign([self._partition])
         end = (await consumer.end_offsets())[self._partition]
         topic_id = consumer.network.view.topic_id(self._topic)
+        self._syncs = SyncWatch(consumer.network, USER)
+        await self._syncs.check([self._topic])
         self.own = msgspec.structs.replace(self.own, cluster_id=consumer.network.view.cluster_id)
         while True:
             records = await consumer.poll(timeout_ms=POLL_TIMEOUT_MS if self.ready.is_set() else 10)
@@ -151,7 +155,7 @@ class SchemasTopic:
     async def _make_topic(self) -> None:
         async with Admin(self._servers) as admin:
             topic = NewTopic(name=self._topic, partitions=1, replication_factor=REPLICATION_FACTOR)
-            if (count := await ensure_state_topic(admin, topic, "the registry's schemas")) != 1:
+            if (count := await ensure_state_topic(admin, topic, "the registry's schemas", user=USER)) != 1:
                 text = f"the schemas topic {self._topic} has {count} partitions: it must have one"
                 raise KafkaError(ErrorCode.INVALID_PARTITIONS, text)
 
@@ -214,6 +218,7 @@ class SchemasTopic:
         assert producer is not None
         try:
             with self._errors("Writing to"):
+                await self._syncs.check([self._topic])
                 await producer.begin_transaction()
                 deliveries = [await producer.send(self._topic, value, key=key, partition=0) for key, value in records]
                 offsets = [(await delivery.wait()).offset for delivery in deliveries]

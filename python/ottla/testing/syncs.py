@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final
 
-from ottla.broker.config.sync import SKIP_SYNCS, SYNC_ENABLE
+from ottla._common.topics import SYNC_ENABLE
+from ottla.broker.config.sync import SKIP_SYNCS
 
 SKIP_VARIABLE: Final = "TEST_OTTLA_SKIP_SYNCS"
 """With `1`, brokers in subprocesses skip syncs too. With `0`, not even embedded brokers do."""

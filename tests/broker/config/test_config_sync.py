@@ -4,11 +4,14 @@ from __future__ import annotations
 
 import pytest
 
+from ottla._common.topics import SYNC_ENABLE
 from ottla.broker.config import BrokerConfig
-from ottla.broker.config.sync import SKIP_SYNCS, SYNC_ENABLE, SYNC_TRANSACTIONS, native_sync_settings
+from ottla.broker.config.mirror import BASE_EPOCH, PROMOTED_EPOCH, SOURCE_CLUSTER
+from ottla.broker.config.sync import SKIP_SYNCS, SYNC_TRANSACTIONS, native_sync_settings
 from ottla.testing.syncs import without_syncs
 
 ON, OFF = {SYNC_ENABLE: "true"}, {SYNC_ENABLE: "false"}
+COPY = {SOURCE_CLUSTER: "old", BASE_EPOCH: "7"}
 DISKLESS = {"diskless.enable": "true"}
 
 
@@ -21,6 +24,8 @@ DISKLESS = {"diskless.enable": "true"}
         pytest.param(OFF, ON, {}, ("true", "false"), id="synced topic on an unsynced broker"),
         pytest.param(OFF, {}, ON, ("false", "true"), id="synced transaction state"),
         pytest.param(OFF, {}, DISKLESS, ("false", "true"), id="diskless transaction state"),
+        pytest.param(OFF, COPY, {}, ("true", "false"), id="read-only copy"),
+        pytest.param(OFF, COPY | {PROMOTED_EPOCH: "8"}, {}, ("false", "false"), id="promoted copy"),
         pytest.param({}, ON | DISKLESS, {}, ("false", "false"), id="diskless topic"),
         pytest.param({SKIP_SYNCS: "true"}, ON, ON, ("false", "false"), id="test broker"),
     ],

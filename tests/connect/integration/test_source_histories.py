@@ -12,13 +12,17 @@ from typing import Any
 import pytest
 
 from ottla import embedded
+from ottla.client import ResourceType
 from ottla.client.sync import Admin
 from ottla.connect.worker.offsets import offset_record
 from ottla.connect.worker.offsets_file import write_offsets
+from ottla.testing.broker import BrokerProcess
 from ottla.testing.embedded import EmbeddedBroker
+from ottla.testing.inspector import Inspector
 from tests.kit.buckets import produce
 from tests.kit.commands import Ottla, ottla  # noqa: F401
 from tests.kit.connect_worker import ConnectWorker, alone, distributed, make_source
+from tests.kit.cuts import UNSYNCED, Tails
 from tests.kit.waiting import wait_until
 
 pytestmark = pytest.mark.slow
@@ -206,3 +210,50 @@ def test_a_link_in_place_of_the_temporary_offsets_file_is_not_followed(folder: F
         folder.copy("a", broker)
     assert (folder.path / "connect.offsets").stat().st_size > 0
     assert other.read_text() == "kept"
+
+
+def sync_setting(servers: Inspector, topic: str) -> str | None:
+    return servers.admin.configs.describe(ResourceType.TOPIC, topic, keys=["ottla.sync.enable"])[0].value
+
+
+def test_a_distributed_source_stops_when_its_unsynced_topic_has_lost_committed_lines(folder: Folder) -> None:
+    with BrokerProcess(folder.path / "data", settings=UNSYNCED | {"offsets.topic.num.partitions": "1"}) as broker:
+        servers: Any = Inspector(broker.bootstrap_servers)
+        folder.append("a")
+        with distributed(broker.bootstrap_servers, folder.path) as worker:
+            make_source(worker, folder.file, "lines")
+            lines_until("a", servers)
+            created = ("lines", "connect-offsets", "connect-configs", "connect-status")
+            assert {sync_setting(servers, topic) for topic in created} == {"true"}
+            servers.admin.configs.alter(ResourceType.TOPIC, "lines", UNSYNCED)
+            worker.rest.request("POST", "/connectors/lines/tasks/0/restart")
+            tails = Tails(broker, "lines-0")
+            folder.append("lost")
+            expected = [{"partition": {"filename": str(folder.file)}, "offset": {"position": 7}}]
+            wait_until(lambda: worker.rest.request("GET", OFFSETS)[2]["offsets"] == expected, timeout_s=30)
+            assert "lines has ottla.sync.enable=false" in folder.log
+            tails.lose()
+            broker.start()
+            produce(broker.bootstrap_servers, "lines", [b"other"] * 3)
+            worker.rest.request("POST", "/connectors/lines/tasks/0/restart")
+            assert "lines-0 was written up to offset 2, and has lost those from 1 on" in failure_of(worker)
+            reset_offsets(worker)
+            worker.rest.request("PUT", "/connectors/lines/resume")
+            assert lines_until("lost", servers)[-2:] == ["a", "lost"]
+        servers.close_clients()
+
+
+def test_a_running_source_repeats_lost_lines_whose_offsets_another_producer_has_filled(folder: Folder) -> None:
+    with BrokerProcess(folder.path / "data", settings=UNSYNCED) as broker:
+        servers: Any = Inspector(broker.bootstrap_servers)
+        servers.create_topic("lines")
+        tails = Tails(broker, "lines-0")
+        folder.append("lost")
+        with folder.worker(servers):
+            lines_until("lost", servers)
+            wait_until(lambda: "lines has ottla.sync.enable=false" in folder.log)
+            tails.lose()
+            broker.start()
+            produce(broker.bootstrap_servers, "lines", [b"other"] * 3)
+        assert folder.copy("new", servers) == ["other"] * 3 + ["lost", "new"]
+        servers.close_clients()

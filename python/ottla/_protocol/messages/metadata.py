@@ -21,6 +21,7 @@ class MetadataRequest(Struct, frozen=True, kw_only=True):
     allow_auto_topic_creation: Annotated[bool, Wire(since=4)] = True
     include_cluster_authorized_operations: Annotated[bool, Wire(since=8, until=10)] = False
     include_topic_authorized_operations: Annotated[bool, Wire(since=8)] = False
+    sync_required_by: Annotated[str, Wire(tag=20000, since=9)] = ""
 
 
 class MetadataResponseBroker(Struct, frozen=True, kw_only=True):

@@ -17,13 +17,15 @@ from ottla._common.queues import (
     dead_letter_topic,
     delay_topic,
 )
-from ottla._common.topics import BACKUP, SHARE_GROUP_STATE, is_internal
+from ottla._common.topics import BACKUP, SHARE_GROUP_STATE, SYNC_ENABLE, SYNC_REQUIRED_BY, is_internal
 from ottla._config.definition import InvalidConfig
 from ottla.broker.config.bucket import TIERED, UNCLEAN, is_backed_up, is_diskless, is_in_bucket, is_leaving
 from ottla.broker.config.dead_letters import DEAD_LETTERS_ENABLED
 from ottla.broker.config.topic import TOPIC_KEYS
 
 QUEUE_KEYS: Final = (QUEUE_GROUP, DELAY_TARGET)
+MIN_ISR: Final = "min.insync.replicas"
+QUEUE_MIN_ISR: Final = 2
 FORWARDED_RETENTION_MS: Final = 300_000
 """How long a delay topic keeps a segment whose jobs have all moved on."""
 
@@ -115,6 +117,24 @@ def changed_queue_settings(topic: str, after: Mapping[str, str], overrides_of: O
     return _pinned(after)
 
 
+def min_isr_settings(overrides: Mapping[str, str], *, replicas: int, default: int) -> dict[str, str]:
+    """Return the minimum ISR for a topic of a queue, with which no acknowledged job depends on a single disk.
+
+    Args:
+        replicas: The topic's replication factor. With two, one broker's restart would stop the queue.
+        default: The brokers' `min.insync.replicas`.
+    """
+    if MIN_ISR in overrides or replicas <= QUEUE_MIN_ISR or default >= QUEUE_MIN_ISR:
+        return {}
+    return {MIN_ISR: str(QUEUE_MIN_ISR)}
+
+
+def holds_jobs(overrides: Mapping[str, str]) -> bool:
+    """Return whether a topic is a queue, or the delay or dead-letter topic of one."""
+    is_dead_letter_topic = DEAD_LETTERS_ENABLED in overrides and SYNC_REQUIRED_BY in overrides
+    return bool(queue_group(overrides) or delay_target(overrides)) or is_dead_letter_topic
+
+
 def needs_backup(queue: str, of_queue: Mapping[str, str], of_delay_topic: Mapping[str, str]) -> bool:
     """Return whether a queue's delay or dead-letter topic must be backed up, so that a restore includes its jobs.
 
@@ -130,10 +150,12 @@ def keeps_past(topic: str, overrides: Mapping[str, str]) -> bool:
 
 
 def _pinned(overrides: Mapping[str, str]) -> dict[str, str]:
-    """Return the settings that keep a later change of the brokers' defaults from losing jobs."""
-    if not (queue_group(overrides) or delay_target(overrides)):
-        return {}
-    safe = {"cleanup.policy": "delete", UNCLEAN: "false"}
+    """Return the settings that keep a later change of the brokers' defaults from losing jobs or other records."""
+    safe = {}
+    if queue_group(overrides) or delay_target(overrides):
+        safe = {"cleanup.policy": "delete", UNCLEAN: "false", SYNC_ENABLE: "true"}
+    elif overrides.get(SYNC_REQUIRED_BY):
+        safe = {SYNC_ENABLE: "true"}
     return {name: value for name, value in safe.items() if name not in overrides}
 
 

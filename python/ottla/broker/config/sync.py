@@ -5,12 +5,13 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final
 
+from ottla._common.topics import SHARE_GROUP_STATE, SYNC_ENABLE, SYNC_REQUIRED_BY, TRANSACTION_STATE, is_service_topic
 from ottla.broker.config.bucket import is_diskless
 from ottla.broker.config.effective import BrokerConfig, topic_setting
+from ottla.broker.config.mirror import is_read_only
+from ottla.broker.config.queues import delay_target, queue_group
 from ottla.broker.config.topic import TOPIC_KEYS
 
-SYNC_ENABLE: Final = "ottla.sync.enable"
-"""The key of a topic, and of its default on a broker."""
 SKIP_SYNCS: Final = "ottla.unsafe.skip.syncs"
 """The key with which a test broker treats every topic as unsynced, whatever the topic's configuration says."""
 SYNC_TRANSACTIONS: Final = "ottla.sync.transactions"
@@ -20,6 +21,29 @@ SYNC_TRANSACTIONS: Final = "ottla.sync.transactions"
 def is_synced(overrides: Mapping[str, str], config: BrokerConfig) -> bool:
     """Return whether a topic with these overrides is configured to be synced on this broker."""
     return bool(topic_setting(TOPIC_KEYS[SYNC_ENABLE], overrides, config)[0])
+
+
+def can_lose_tail(overrides: Mapping[str, str], config: BrokerConfig) -> bool:
+    """Return whether a power failure can take records below a topic's high watermark."""
+    return not (_needs_syncs(overrides, config) or is_diskless(overrides))
+
+
+def _needs_syncs(overrides: Mapping[str, str], config: BrokerConfig) -> bool:
+    # A promotion tells the operator that the source may go, so a read-only copy is synced whatever its setting.
+    return is_synced(overrides, config) or is_read_only(overrides)
+
+
+def sync_required_by(topic: str, overrides: Mapping[str, str]) -> str:
+    """Return what relies on a topic's syncs, as in `the queue emails`, or "" if nothing is known to."""
+    if queue_group(overrides):
+        return f"the queue {topic}"
+    if queue := delay_target(overrides):
+        return f"the queue {queue}"
+    if topic == TRANSACTION_STATE:
+        return "the transaction coordinator"
+    if topic == SHARE_GROUP_STATE:
+        return "the share coordinator"
+    return overrides.get(SYNC_REQUIRED_BY) or ("the schema registry or Connect" if is_service_topic(topic) else "")
 
 
 def native_sync_settings(
@@ -32,6 +56,6 @@ def native_sync_settings(
     # diskless state topic is as durable as a synced one.
     is_state_durable = is_synced(transaction_state, config) or is_diskless(transaction_state)
     return {
-        SYNC_ENABLE: str(is_synced(overrides, config)).lower(),
+        SYNC_ENABLE: str(_needs_syncs(overrides, config)).lower(),
         SYNC_TRANSACTIONS: str(is_state_durable).lower(),
     }

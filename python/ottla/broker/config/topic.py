@@ -407,6 +407,13 @@ TOPIC_KEYS: Final[Mapping[str, ConfigKey]] = by_name(
             internal=True,
         ),
         dynamic_key(
+            "ottla.sync.required.by",
+            STRING,
+            "",
+            "What relies on the topic being synced, such as a connector. Brokers warn while it is not.",
+            internal=True,
+        ),
+        dynamic_key(
             QUEUE_GROUP,
             STRING,
             "",

@@ -53,12 +53,13 @@ from ottla.broker.groups.core.caller import Caller
 from ottla.broker.groups.core.machine import GroupMachine
 from ottla.broker.groups.core.offsets import commit_error
 from ottla.broker.groups.entries import merged
-from ottla.broker.groups.forks import is_recent, within_shared_past, without_earlier_epochs
+from ottla.broker.groups.forks import before_loss, is_recent, within_shared_past, without_earlier_epochs
 from ottla.broker.groups.requests import GROUP_OPERATIONS, caller_of, write_to_group
 from ottla.broker.groups.runtime import GroupCoordinator
 from ottla.broker.groups.share.runtime import ShareGroups
 from ottla.broker.metadata.core.history import FORK_POINTS
 from ottla.broker.metadata.core.image import TopicImage
+from ottla.broker.metadata.core.loss_points import has_loss_points
 from ottla.broker.metadata.runtime import MetadataPublisher
 from ottla.broker.network.context import RequestContext
 from ottla.broker.network.pending_reply import Get, PendingReply, finished
@@ -125,6 +126,10 @@ class GroupApi:
                 assert topic is not None
                 if has_forks:
                     checked = tuple(within_shared_past(image, request.group_id, topic, p, end) for p in known)
+                    needs_checks, known = needs_checks or checked != known, checked
+                if has_loss_points(image.configs, topic.topic_id):
+                    wall_ms = context.now.wall_ms
+                    checked = tuple(before_loss(image, topic, p, wall_ms, self._log_end_offset) for p in known)
                     needs_checks, known = needs_checks or checked != known, checked
                 topics.append(topic)
                 accepted.append(OffsetCommitRequestTopic(name=topic.name, topic_id=topic.topic_id, partitions=known))

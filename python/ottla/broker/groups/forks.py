@@ -16,6 +16,7 @@ from ottla._protocol.messages.offset_fetch import OffsetFetchResponsePartitions,
 from ottla._protocol.messages.txn_offset_commit import TxnOffsetCommitRequestPartition
 from ottla.broker.metadata.core.history import FORK, fork_points
 from ottla.broker.metadata.core.image import MetadataImage, TopicImage
+from ottla.broker.metadata.core.loss_points import loss_points
 from ottla.broker.observability.event_log import EventLog
 
 log = EventLog("groups")
@@ -56,6 +57,27 @@ def within_shared_past(
     at = {"group": group_id, "topic": topic.name, "partition": index}
     log.warning("offset_from_before_restore", **at, offset=offset, lowered_to=shared_offset)
     return replace(commit, committed_offset=shared_offset, committed_leader_epoch=-1)
+
+
+def before_loss(
+    image: MetadataImage,
+    topic: TopicImage,
+    commit: OffsetCommitRequestPartition,
+    wall_ms: int,
+    log_end_offset: Callable[[TopicImage, int], int | None],
+) -> OffsetCommitRequestPartition:
+    """Give a commit without a leader epoch one from before a recent loss, if it lies beyond the end of the log.
+
+    Its consumer has outlived a power failure. The coordinator then treats it like any commit that names its history.
+    """
+    points = loss_points(image.configs, topic.topic_id, commit.partition_index)
+    recent = [point for point in points if point.is_recent(wall_ms)]
+    if commit.committed_leader_epoch >= 0 or not recent:
+        return commit
+    end_offset = log_end_offset(topic, commit.partition_index)
+    if end_offset is None or commit.committed_offset <= end_offset:
+        return commit
+    return replace(commit, committed_leader_epoch=recent[-1].leader_epoch - 1)
 
 
 def without_earlier_epochs(image: MetadataImage, fetched: OffsetFetchResponseTopics) -> OffsetFetchResponseTopics:

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
-from ottla._common.topics import CONSUMER_OFFSETS
+from ottla._common.topics import CONSUMER_OFFSETS, SYNC_ENABLE
 from ottla._native import DataPlane
 from ottla._protocol.messages.create_topics import (
     CreatableTopic,
@@ -22,7 +22,7 @@ from ottla.broker.config.group import ASSIGN_ALL, GROUP_KEYS
 from ottla.broker.config.group_overrides import GROUP_RESOURCE, group_settings
 from ottla.broker.config.keys.modern_group import CONSUMER_ASSIGNORS
 from ottla.broker.coordinator.coordinated_topic import CoordinatedTopic, internal_replication_factor
-from ottla.broker.coordinator.core.shard import coordinator_error
+from ottla.broker.coordinator.core.shard import Instant, Outcome, coordinator_error
 from ottla.broker.coordinator.runtime import CoordinatorRuntime
 from ottla.broker.groups.commit_grants import CommitGrants
 from ottla.broker.groups.core.config import (
@@ -34,6 +34,7 @@ from ottla.broker.groups.core.config import (
 )
 from ottla.broker.groups.heartbeat_cache import HeartbeatCache
 from ottla.broker.metadata.core.image import EMPTY_IMAGE, MetadataImage
+from ottla.broker.metadata.core.loss_points import LOSS_POINTS
 from ottla.broker.metadata.runtime import Published
 from ottla.broker.observability.event_log import EventLog
 from ottla.broker.tasks import start_unless_stopped
@@ -99,6 +100,9 @@ class GroupCoordinator:
         self._nursery: trio.Nursery | None = None
         self.initialize_states: Callable[[int, StatesInitializing], None] | None = None
         """Initializes share partition state at the share coordinator; None if share groups are not set up."""
+        self.on_lost: Callable[[str, int, range, str], None] = lambda _topic, _index, _lost, _group_id: None
+        """Called for offsets that a group had passed, and that their log has lost."""
+        self._has_loss_points = False
         self.runtime: CoordinatorRuntime[GroupMachine] = CoordinatorRuntime(
             CONSUMER_OFFSETS,
             self._new_machine,
@@ -148,8 +152,10 @@ class GroupCoordinator:
                     name=topic.name,
                     num_partitions=topic.partitions,
                     replication_factor=topic.replication_factor or -1,
-                    configs=tuple(
-                        CreatableTopicConfig(name=each.key, value=each.value) for each in topic.topic_configs
+                    # The committed offsets claim that these topics have the results. Of two values, the last wins.
+                    configs=(
+                        CreatableTopicConfig(name=SYNC_ENABLE, value="true"),
+                        *(CreatableTopicConfig(name=each.key, value=each.value) for each in topic.topic_configs),
                     ),
                 )
                 for topic in missing
@@ -184,7 +190,13 @@ class GroupCoordinator:
         if before.topics is after.topics and not published.is_retry:
             return
         codec = CODECS[self._config.integer("offsets.topic.compression.codec")]
+        epochs = {partition: self.topic.leader_epoch(partition) for partition in self.runtime.partitions()}
         self.topic.follow(published, compression=codec)
+        has_new_points = any(resource.type == LOSS_POINTS for resource in published.delta.changed_configs)
+        self._has_loss_points |= has_new_points
+        for partition in self.runtime.partitions() if self._has_loss_points else ():
+            if has_new_points or epochs.get(partition) != self.topic.leader_epoch(partition):
+                self.runtime.command(partition, self._lower_lost)
         deleted = {t.name: topic_id for topic_id, t in before.topics.items() if topic_id not in after.topics}
         if deleted:
             for partition in self.runtime.partitions():
@@ -193,6 +205,14 @@ class GroupCoordinator:
         if created and before.topics:  # the first image is not a change
             for partition in self.runtime.partitions():
                 self.runtime.command(partition, lambda machine, _: machine.share_states.on_topics_created(created))
+
+    def _lower_lost(self, machine: GroupMachine, now: Instant) -> Outcome:
+        from ottla.broker.groups.core.lost_offsets import lower_lost
+
+        outcome, lowered = lower_lost(machine.table.offsets, self._image(), now.wall_ms)
+        for each in lowered:
+            self.on_lost(*each)
+        return outcome
 
     def _configure(self, config: BrokerConfig, image: MetadataImage, *, has_group_configs: bool) -> None:
         if config is self._config and not has_group_configs:

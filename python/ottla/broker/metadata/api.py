@@ -7,8 +7,13 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Final
 
-from ottla._common.topics import is_internal, is_valid_name
-from ottla._protocol.messages.create_topics import CreatableTopic, CreateTopicsRequest, CreateTopicsResponse
+from ottla._common.topics import SYNC_REQUIRED_BY, is_internal, is_valid_name
+from ottla._protocol.messages.create_topics import (
+    CreatableTopic,
+    CreatableTopicConfig,
+    CreateTopicsRequest,
+    CreateTopicsResponse,
+)
 from ottla._protocol.messages.describe_cluster import (
     DescribeClusterBroker,
     DescribeClusterRequest,
@@ -34,6 +39,8 @@ from ottla.errors import ErrorCode, KafkaError
 
 log = EventLog("metadata")
 
+USER_CHARACTERS_MAX: Final = 300
+"""Bounds the text that one request can have stored with each topic that it creates."""
 NO_OPERATIONS: Final = -(2**31)
 """The client did not request authorized operations."""
 TOPIC_OPERATIONS: Final = sum(1 << bit for bit in (3, 4, 5, 6, 7, 8, 10, 11))
@@ -86,7 +93,7 @@ class MetadataApi:
                 return await offload(partial(_error_response, request.topics, request_error))
             requested = await offload(partial(dict.fromkeys, request.topics))
             if request.allow_auto_topic_creation and self.metadata.config.boolean("auto.create.topics.enable"):
-                await self._create_missing(context, request.topics)
+                await self._create_missing(context, request.topics, request.sync_required_by)
             await self._confirm_leaders(filter(None, await map_in_slices(self._find, requested)))
             topics = await map_in_slices(partial(self._requested_topic, operations), requested)
             if topics and needs_fenced_brokers(*context.connection.software):
@@ -117,7 +124,9 @@ class MetadataApi:
         image = self.metadata.image
         return image.topic(wanted.name or "") if wanted.topic_id is None else image.topics.get(wanted.topic_id)
 
-    async def _create_missing(self, context: RequestContext, requested: Iterable[MetadataRequestTopic]) -> None:
+    async def _create_missing(
+        self, context: RequestContext, requested: Iterable[MetadataRequestTopic], sync_required_by: str
+    ) -> None:
         """Create missing topics that were requested by name, and wait until they are served.
 
         Kafka first returns UNKNOWN_TOPIC_OR_PARTITION so that the client retries. Ottla's first response already
@@ -125,12 +134,18 @@ class MetadataApi:
         """
         image = self.metadata.image
         defaults = self.controller.auto_creation_defaults()
+        # The controller adds `ottla.sync.enable=true` to a topic with this setting.
+        required = CreatableTopicConfig(name=SYNC_REQUIRED_BY, value=sync_required_by[:USER_CHARACTERS_MAX])
+        configs = (required,) if sync_required_by else ()
 
         def missing() -> tuple[CreatableTopic, ...]:
             # Authorize the client again: a topic that is missing now may have existed when the request was authorized.
             return tuple(
                 CreatableTopic(
-                    name=name, num_partitions=defaults.partitions, replication_factor=defaults.replication_factor
+                    name=name,
+                    num_partitions=defaults.partitions,
+                    replication_factor=defaults.replication_factor,
+                    configs=configs,
                 )
                 for name in dict.fromkeys(wanted.name for wanted in requested if wanted.topic_id is None)
                 if name

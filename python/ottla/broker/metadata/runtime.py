@@ -100,6 +100,11 @@ class MetadataPublisher:
         return self._delta.configs
 
     @property
+    def committed_config(self) -> BrokerConfig:
+        """This broker's configuration with the dynamic settings of the latest committed metadata, published or not."""
+        return self._config_of(self._delta)
+
+    @property
     def committed_offset(self) -> int:
         """The last offset of the latest committed metadata, published or not."""
         return self._offset
@@ -138,7 +143,7 @@ class MetadataPublisher:
             self._broker_config = self.image, self._config_of(self.image)
         return self._broker_config[1]
 
-    def _config_of(self, image: MetadataImage) -> BrokerConfig:
+    def _config_of(self, image: MetadataImage | MetadataDelta) -> BrokerConfig:
         return self.config.with_dynamic(
             default=image.config(ResourceType.BROKER, ""), broker=image.config(ResourceType.BROKER, str(self.node_id))
         )

@@ -280,9 +280,6 @@ class Level:
         if local is not None and (topic not in image.topic_ids or image.topic_ids[topic].bytes != local.topic_id):
             raise KafkaError(ErrorCode.UNKNOWN_TOPIC_ID, f"{topic} is being replaced")
         await context.leaders.produce(topic, to.partition, batch)
-        if local is not None and (partition := image.partition(topic, to.partition)) and len(partition.replicas) == 1:
-            # Without this sync, a power failure could keep the deletion of an old job and lose its only new copy.
-            await in_thread(local.flush, limiter=context.disk_threads[local.log_dir])
 
     async def count_jobs(self) -> int:
         """Return the number of committed jobs in this level. May raise `KafkaError` or OSError."""

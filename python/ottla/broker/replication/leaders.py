@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Final
 
 import trio
 
 from ottla._protocol.versions import ApiKey
 from ottla.broker.clock import wall_ms
+from ottla.broker.config import BrokerConfig, ResourceType
+from ottla.broker.config.sync import can_lose_tail
 from ottla.broker.metadata.core.image import MetadataImage
+from ottla.broker.threads import in_thread
 from ottla.errors import ErrorCode, KafkaError
 
 if TYPE_CHECKING:
@@ -24,8 +27,17 @@ class PartitionLeaders:
     """Produces to and queries partition leaders. Call `on_high_watermark` when a watched partition advances."""
 
     def __init__(
-        self, plane: DataPlane, peers: BrokerPeers, *, node_id: int, image: Callable[[], MetadataImage]
+        self,
+        plane: DataPlane,
+        peers: BrokerPeers,
+        *,
+        node_id: int,
+        image: Callable[[], MetadataImage],
+        config: Callable[[], BrokerConfig],
+        disk_threads: Sequence[trio.CapacityLimiter],
     ) -> None:
+        self._config = config
+        self._disk_threads = disk_threads
         self._plane = plane
         self._peers = peers
         self._node_id = node_id
@@ -76,10 +88,19 @@ class PartitionLeaders:
             with trio.move_on_after(COMMIT_TIMEOUT_MS / 1000):
                 while not pending.is_committed():
                     await self._moved.setdefault((topic, index), trio.Event()).wait()
+                if can_lose_tail(self._image().config(ResourceType.TOPIC, topic), self._config()):
+                    await self._sync(partition)
                 return
             raise KafkaError(ErrorCode.REQUEST_TIMED_OUT, f"{topic}-{index} has not committed the records")
         finally:
             partition.watch(False)
+
+    async def _sync(self, partition: Partition) -> None:
+        """Sync a copy of a job. A power failure could otherwise keep the deletion of the original, and lose this."""
+        try:
+            await in_thread(partition.flush, limiter=self._disk_threads[partition.log_dir])
+        except OSError as error:
+            raise KafkaError(ErrorCode.KAFKA_STORAGE_ERROR, f"{partition.topic} cannot be synced: {error}") from error
 
     def _leader(self, topic: str, index: int) -> int:
         registration = self._image().partition(topic, index)

@@ -48,7 +48,14 @@ class Replication:
         self.manager = ReplicaManager(
             plane, metadata, inventory=inventory, offline=offline, was_clean=was_clean, on_not_opened=on_not_opened
         )
-        self.leaders = PartitionLeaders(plane, peers, node_id=node_id, image=lambda: metadata.image)
+        self.leaders = PartitionLeaders(
+            plane,
+            peers,
+            node_id=node_id,
+            image=lambda: metadata.image,
+            config=lambda: metadata.broker_config,
+            disk_threads=disk_threads,
+        )
         self.figures: dict[int, Callable[[Partition], Awaitable[int]]] = {}
         """See `OffsetApi.figures`."""
         isr_changes = IsrChanges(

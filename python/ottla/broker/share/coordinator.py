@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
 
 import trio
 
-from ottla._common.topics import SHARE_GROUP_STATE
+from ottla._common.topics import SHARE_GROUP_STATE, SYNC_ENABLE
 from ottla._native import DataPlane
 from ottla._protocol.messages.create_topics import CreateTopicsRequest, CreateTopicsResponse
 from ottla._protocol.messages.delete_share_group_state import (
@@ -173,6 +173,7 @@ class ShareCoordinator:
                 "compression.type": "producer",
                 "min.insync.replicas": str(min(replicas, config.integer("share.coordinator.state.topic.min.isr"))),
                 "retention.ms": "-1",
+                SYNC_ENABLE: "true",  # queues rely on it, whatever the brokers' default
                 "segment.bytes": str(config.integer("share.coordinator.state.topic.segment.bytes")),
             },
         )

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any, Final
 import trio
 
 from ottla._common.backoff import backoff
+from ottla._common.topics import SYNC_ENABLE
 from ottla._native import FetchedRecords, build_batch
 from ottla._protocol.messages.create_topics import CreatableTopic, CreatableTopicConfig, CreateTopicsRequest
 from ottla.broker.clock import wall_ms
@@ -149,7 +150,7 @@ class DeadLetters:
         if not may_create(name):
             text = f"there is no topic {name}, and the group's consumer may not create it: create it, or allow Create"
             raise KafkaError(ErrorCode.TOPIC_AUTHORIZATION_FAILED, text)
-        configs = {DEAD_LETTERS_ENABLED: "true", "message.timestamp.type": "CreateTime"}
+        configs = {DEAD_LETTERS_ENABLED: "true", "message.timestamp.type": "CreateTime", SYNC_ENABLE: "true"}
         wanted = CreatableTopic(
             name=name,
             num_partitions=-1,

@@ -208,6 +208,8 @@ class SharePartitions:
         """Called for each share partition that is evicted. Set by `ShareFetches`."""
         self.on_woken: Callable[[LedSharePartition], None] = lambda _led: None
         """Called when a share partition may have records to acquire, or was evicted. Set by `ShareFetches`."""
+        self.on_lost: Callable[[str, int, range, str], None] = lambda _topic, _index, _lost, _group_id: None
+        """Called for offsets that a group had passed, and that their log has lost."""
         self.write_letters: Callable[[LedSharePartition, Callable[[], None]], Awaitable[None]] | None = None
         """Writes the dead letters of a share partition, and calls back after each step."""
         self.partition_count = 0
@@ -433,8 +435,12 @@ class SharePartitions:
     async def _load(self, key: ShareKey, settings: ShareGroupSettings) -> LedSharePartition:
         topic, native = self.find(key)
         leader_epoch = native.offsets().leader_epoch
+
+        def on_lost(lost: range) -> None:
+            self.on_lost(topic, key.partition, lost, key.group_id)
+
         try:
-            state = await read_state(self._states, key, native, leader_epoch=leader_epoch)
+            state = await read_state(self._states, key, native, leader_epoch=leader_epoch, on_lost=on_lost)
         except KafkaError as error:
             if error.code in _TRANSIENT:
                 raise KafkaError(ErrorCode.NOT_LEADER_OR_FOLLOWER, error.message) from None
@@ -448,7 +454,8 @@ class SharePartitions:
         """Return a share partition's state without loading it. May raise `KafkaError`."""
         if (led := self._led.get(key)) is not None:
             return led.machine
-        return await self._machine(key, self.find(key)[1], await peek_state(self._states, key), settings)
+        _, native = self.find(key)
+        return await self._machine(key, native, await peek_state(self._states, key, native), settings)
 
     async def _machine(
         self, key: ShareKey, native: Partition, state: PartitionResult, settings: ShareGroupSettings

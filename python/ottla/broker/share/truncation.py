@@ -8,7 +8,10 @@ log has grown again.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final
+
+from msgspec.structs import replace
 
 from ottla._native import Partition
 from ottla._protocol.messages import (
@@ -33,15 +36,15 @@ _UNKNOWN: Final = -1
 
 
 async def read_state(
-    states: ShareStateRouter, key: ShareKey, native: Partition, *, leader_epoch: int
+    states: ShareStateRouter, key: ShareKey, native: Partition, *, leader_epoch: int, on_lost: Callable[[range], None]
 ) -> PartitionResult:
-    """Read a share partition's state, and fence leaders with older epochs. May raise the coordinator's `KafkaError`."""
+    """Read a share partition's state, and fence leaders with older epochs. May raise the coordinator's `KafkaError`.
+
+    `on_lost` is called with the offsets that the state covered, and that the log has lost.
+    """
     written_by, start_offset = await _summary(states, key)
     if start_offset != NO_OFFSET and written_by < leader_epoch:
-        _, end_offset = native.end_offset_for_epoch(written_by)
-        if end_offset == _UNKNOWN:
-            # The log has no record of that epoch or an earlier one, and none has been appended since.
-            end_offset = native.offsets().log_end_offset
+        end_offset = _end_of_epoch(native, written_by)
         try:
             # Read with the leader epoch that wrote the state. This leaves the stored epoch unchanged, so if this broker
             # dies, the next leader still truncates the state.
@@ -50,16 +53,41 @@ async def read_state(
             if error.code is not ErrorCode.FENCED_LEADER_EPOCH:
                 raise
             state = await _read(states, key, leader_epoch)
-        await _truncate(states, key, state, end_offset, leader_epoch=leader_epoch)
+        if (reached := _reached(state)) > end_offset:
+            await _truncate(states, key, state, end_offset, leader_epoch=leader_epoch)
+            on_lost(range(end_offset, reached))
     return await _read(states, key, leader_epoch)
 
 
-async def peek_state(states: ShareStateRouter, key: ShareKey) -> PartitionResult:
-    """Read a share partition's state, if it has one, and leave its leader epoch unchanged. May raise `KafkaError`."""
+async def peek_state(states: ShareStateRouter, key: ShareKey, native: Partition) -> PartitionResult:
+    """Read a share partition's state as `read_state` would leave it, but change nothing. May raise `KafkaError`."""
     written_by, start_offset = await _summary(states, key) if states.has_topic() else (NO_EPOCH, NO_OFFSET)
     if start_offset == NO_OFFSET:
         return read_share_group_state.PartitionResult(partition=key.partition, start_offset=NO_OFFSET)
-    return await _read(states, key, max(written_by, 0))
+    state = await _read(states, key, max(written_by, 0))
+    if written_by < native.offsets().leader_epoch and _reached(state) > (end := _end_of_epoch(native, written_by)):
+        return _clipped(state, end)
+    return state
+
+
+def _end_of_epoch(native: Partition, leader_epoch: int) -> int:
+    _, end_offset = native.end_offset_for_epoch(leader_epoch)
+    # If it is unknown, the log has no record of that epoch or an earlier one, and none has been appended since.
+    return native.offsets().log_end_offset if end_offset == _UNKNOWN else end_offset
+
+
+def _reached(state: PartitionResult) -> int:
+    """Return the offset after the last one that a state covers."""
+    return max([state.start_offset, *(batch.last_offset + 1 for batch in state.state_batches)])
+
+
+def _clipped(state: PartitionResult, end_offset: int) -> PartitionResult:
+    batches = tuple(
+        replace(batch, last_offset=min(batch.last_offset, end_offset - 1))
+        for batch in state.state_batches
+        if batch.first_offset < end_offset
+    )
+    return replace(state, start_offset=min(state.start_offset, end_offset), state_batches=batches)
 
 
 async def _truncate(
@@ -71,18 +99,16 @@ async def _truncate(
     leader_epoch: int,
 ) -> None:
     """Discard the state of all offsets from `end_offset` on."""
-    if state.start_offset <= end_offset and all(batch.last_offset < end_offset for batch in state.state_batches):
-        return
-    start_offset = min(state.start_offset, end_offset)
+    clipped = _clipped(state, end_offset)
+    start_offset = clipped.start_offset
     kept = [
         write_share_group_state.StateBatch(
             first_offset=batch.first_offset,
-            last_offset=min(batch.last_offset, end_offset - 1),
+            last_offset=batch.last_offset,
             delivery_state=batch.delivery_state,
             delivery_count=batch.delivery_count,
         )
-        for batch in state.state_batches
-        if batch.first_offset < end_offset
+        for batch in clipped.state_batches
     ]
     log.warning(
         "share_state_truncated",
@@ -127,11 +153,19 @@ async def _truncate(
 
 async def _summary(states: ShareStateRouter, key: ShareKey) -> tuple[int, int]:
     """Return the leader epoch that wrote the state, and its start offset (-1 if there is none yet)."""
+    found = await read_summary(states, key)
+    return found.leader_epoch, found.start_offset
+
+
+async def read_summary(states: ShareStateRouter, key: ShareKey) -> read_share_group_state_summary.PartitionResult:
+    """Read a share partition's epochs and start offset, or raise `KafkaError`."""
     wanted = read_share_group_state_summary.PartitionData(partition=key.partition, leader_epoch=NO_EPOCH)
     topic = read_share_group_state_summary.ReadStateSummaryData(topic_id=key.topic_id, partitions=(wanted,))
     request = read_share_group_state_summary.ReadShareGroupStateSummaryRequest(group_id=key.group_id, topics=(topic,))
-    found = _result(await states.read_share_group_state_summary(request))
-    return found.leader_epoch, found.start_offset
+    found: read_share_group_state_summary.PartitionResult = _result(
+        await states.read_share_group_state_summary(request)
+    )
+    return found
 
 
 async def _read(states: ShareStateRouter, key: ShareKey, leader_epoch: int) -> PartitionResult:

@@ -24,6 +24,7 @@ from ottla.broker.storage.report import StorageReport
 from ottla.broker.storage.runtime import MaintenanceSettings, maintain_logs
 from ottla.broker.storage.scrub import Scrub
 from ottla.broker.storage.strays import StrayCounts, rename_strays
+from ottla.broker.storage.unsynced import UnsyncedTopics
 from ottla.broker.threads import in_thread
 
 if TYPE_CHECKING:
@@ -60,11 +61,13 @@ class Storage:
             plane, lifecycle.assign_replicas_to_dirs, node_id=metadata.node_id, directory_ids=dirs.directory_ids
         )
         self.strays = StrayCounts(log_dirs)
+        self.unsynced = UnsyncedTopics(metadata)
         self.report = StorageReport()
         self._corruption = CorruptionWatch(plane, metadata)
         self.on_corruption_changed = self._corruption.on_changed
         self._scrub = Scrub(plane, len(log_dirs), lambda: metadata.broker_config)
         self.report.scrub = self._scrub.progress
+        self.report.sources.append(self.unsynced.conditions)
         self.moves = LogMoves(
             plane, log_dirs, config=lambda: metadata.broker_config, on_moved=self.assignments.on_moved
         )

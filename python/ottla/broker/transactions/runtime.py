@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final, cast
 import trio
 
 from ottla._common.backoff import backoff
-from ottla._common.topics import TRANSACTION_STATE
+from ottla._common.topics import SYNC_ENABLE, TRANSACTION_STATE
 from ottla._native import DataPlane
 from ottla._protocol.messages.create_topics import CreateTopicsRequest, CreateTopicsResponse
 from ottla.broker.batching import RequestBatch
@@ -148,6 +148,9 @@ class TransactionCoordinator:
                 "min.insync.replicas": str(min(replicas, config.integer("transaction.state.log.min.isr"))),
                 "segment.bytes": str(config.integer("transaction.state.log.segment.bytes")),
                 "unclean.leader.election.enable": "false",
+                # Without its state, a transaction would hang or be committed by its successor. The registry and the
+                # redrive of queues use transactions, so this does not follow the brokers' default.
+                SYNC_ENABLE: "true",
             },
         )
 

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final, overload
 
 from ottla._common import queues
 from ottla._common.queues import BACKOFF_MS, GROUP_OPTIONS, MAX_BACKOFF_MS, MAX_BYTES
-from ottla._common.topics import check_topic_name
+from ottla._common.topics import SYNC_ENABLE, SYNC_REQUIRED_BY, check_topic_name
 from ottla._protocol.messages.describe_configs import DescribeConfigsRequest, DescribeConfigsResource
 from ottla._protocol.versions import ApiKey
 from ottla.client._admin.arguments import checks_names, for_each, names_of
@@ -80,7 +80,8 @@ class QueuesClient:
         Args:
             name: The name of the queue, of its topic and of its share group.
             partitions: Any number of workers share one partition. More partitions spread the load over brokers.
-            replication_factor: By default 3, or the number of brokers if that is lower.
+            replication_factor: By default 3, or the number of brokers if that is lower. With 3 or more, at least two
+                replicas must be in sync.
             max_attempts: The number of deliveries after which a job becomes a dead letter. The brokers' default is 5.
             backoff_ms: The wait before a job's second attempt. It doubles with each attempt, and has jitter.
             max_backoff_ms: The value at which the wait stops doubling.
@@ -113,7 +114,8 @@ class QueuesClient:
         is_queue = bool(marks.get(name, {}).get(queues.QUEUE_GROUP))
         if delayed in found and marks[delayed].get(queues.DELAY_TARGET) != name:
             raise KafkaError(ErrorCode.TOPIC_ALREADY_EXISTS, f"the queue {name} needs the name of the topic {delayed}")
-        letters = NewTopic(name=dead, partitions=1, configs=_DEAD_LETTER_CONFIGS)
+        of_letters = {**_DEAD_LETTER_CONFIGS, SYNC_ENABLE: "true", SYNC_REQUIRED_BY: f"the queue {name}"}
+        letters = NewTopic(name=dead, partitions=1, configs=of_letters)
         replicas, is_repaired = replication_factor, False
         if name in found:
             replicas = replicas or len(self._network.view.topics[name].partitions[0].replicas)
@@ -147,7 +149,7 @@ class QueuesClient:
             return False
         if not is_queue:
             if dead in found or not await self._create_topic(letters, replicas):
-                await self._admin.configs.alter(ResourceType.TOPIC, dead, _DEAD_LETTER_CONFIGS)
+                await self._admin.configs.alter(ResourceType.TOPIC, dead, letters.configs)
             # The group comes before its topic, so that no worker can start at the end or discard a job.
             await self._admin.configs.alter(ResourceType.GROUP, name, {**settings, _DEAD_LETTERS: dead})
             if name in found:

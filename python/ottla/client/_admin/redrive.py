@@ -2,7 +2,7 @@
 
 Each transaction writes jobs and commits its position in the dead-letter topic for the group `NAME.redrive`. The letters
 before that position are then deleted, because the group's offsets expire. The offset's metadata lists the later letters
-that were moved singly.
+that were moved singly, with the leader epoch of that time: after a loss, other letters may have their offsets.
 """
 
 from __future__ import annotations
@@ -14,10 +14,12 @@ from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from ottla._common.dead_letters import origin_of
+from ottla._common.position import Position
 from ottla._common.queues import dead_letter_topic, redrive_group
 from ottla._common.topic_partition import TopicPartition
 from ottla.client._admin.offsets import EARLIEST, LATEST
 from ottla.client._network.peek import EXPANDED_BYTES_MAX, fetch, records_of
+from ottla.client._network.positions import check_positions
 from ottla.client._network.thread import log
 from ottla.client._producer.dead_letters import letter_bytes
 from ottla.client._records import OffsetAndMetadata, ProducerRecord, known_timestamp
@@ -36,6 +38,7 @@ BATCH_BYTES: Final = 16 << 10
 """A worker that takes one job of a compressed batch receives the whole batch."""
 OVERHEAD_BYTES: Final = 100
 """What a job adds to a queue at most besides its key, value and headers, if it has a batch to itself."""
+EPOCH_PREFIX: Final = "epoch="
 FULL: Final = "the queue is full, so redrive again when its workers have caught up"
 
 
@@ -58,6 +61,7 @@ class DeadRange(NamedTuple):
     start: int
     end: int
     moved: frozenset[int]
+    leader_epoch: int = -1
 
     @property
     def size(self) -> int:
@@ -67,7 +71,10 @@ class DeadRange(NamedTuple):
         """Return what to commit after the letters before `offset` have been moved."""
         while offset in self.moved:
             offset += 1
-        return OffsetAndMetadata(offset, metadata=",".join(str(at) for at in sorted(self.moved) if at > offset))
+        listed = [str(at) for at in sorted(self.moved) if at > offset]
+        if listed:
+            listed.append(f"{EPOCH_PREFIX}{self.leader_epoch}")
+        return OffsetAndMetadata(offset, metadata=",".join(listed))
 
 
 async def dead_ranges(admin: AdminParts, queue: str, *, is_moving: bool = False) -> dict[TopicPartition, DeadRange]:
@@ -89,10 +96,20 @@ async def dead_ranges(admin: AdminParts, queue: str, *, is_moving: bool = False)
         moved: frozenset[int] = frozenset()
         if position is not None and position.offset <= end:  # a higher one is from before a restore or a truncation
             start = max(start, position.offset)
-            listed = (int(text) for text in position.metadata.split(",") if text.isascii() and text.isdigit())
+            listed = await _moved_singly(admin.network, at, position.metadata)
             moved = frozenset(offset for offset in listed if start <= offset < end)
-        found[at] = DeadRange(start, end, moved)
+        found[at] = DeadRange(start, end, moved, ends[at].leader_epoch)
     return found
+
+
+async def _moved_singly(network: Network, at: TopicPartition, metadata: str) -> list[int]:
+    """Return the offsets that a commit lists, without those that the log has lost since."""
+    words = [word for word in metadata.split(",") if word.isascii()]
+    offsets = [int(word) for word in words if word.isdigit()]
+    epoch = words[-1].removeprefix(EPOCH_PREFIX) if offsets and words[-1].startswith(EPOCH_PREFIX) else ""
+    if epoch.isdigit() and (lost := await check_positions(network, {at: Position(max(offsets) + 1, int(epoch))})):
+        return [offset for offset in offsets if offset < lost[at].shared_offset]
+    return offsets
 
 
 async def latest_letters(admin: AdminParts, queue: str, max_records: int) -> list[ConsumerRecord]:

@@ -5,11 +5,13 @@ from __future__ import annotations
 import logging
 from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 from typing import Final
 
 from ottla._common.topics import BACKUP, is_service_topic
 from ottla.client._admin.configs import ResourceType
 from ottla.client._admin.parts import AdminParts
+from ottla.client._admin.synced_topics import create_synced
 from ottla.client._admin.topics import NewTopic
 from ottla.client._network.thread import log
 from ottla.errors import ErrorCode, KafkaError
@@ -64,15 +66,16 @@ async def ensure_service_topic(admin: AdminParts, topic: NewTopic) -> bool:
     return True
 
 
-async def ensure_state_topic(admin: AdminParts, topic: NewTopic, contents: str) -> int:
-    """Create a compacted topic if it is missing, have it backed up, and return its number of partitions.
+async def ensure_state_topic(admin: AdminParts, topic: NewTopic, contents: str, *, user: str) -> int:
+    """Create a compacted, synced topic if it is missing, have it backed up, and return its number of partitions.
 
-    `contents` says what the topic holds, for the error message.
+    `contents` says what the topic holds, and `user` names the service, for errors and warnings.
 
     Raises:
         KafkaError: As from `create_service_topic`. `INVALID_CONFIG` if the topic exists and is not compacted.
     """
-    if not await ensure_service_topic(admin, replace(topic, configs={"cleanup.policy": "compact"})):
+    compacted = replace(topic, configs={"cleanup.policy": "compact"})
+    if not await create_synced(partial(ensure_service_topic, admin), compacted, user):
         await _check_compacted(admin, topic.name, contents)
     # Another instance may have just created the topic, so some brokers may not have its metadata yet.
     await admin.network.refresh_until_known([topic.name], auto_create=False, timeout_ms=30_000)

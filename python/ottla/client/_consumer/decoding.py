@@ -178,6 +178,7 @@ def dead_letter_producer(client: Client, settings: Mapping[str, str] | None = No
 
 async def send_dead_letter(producer: Producer, topic: str, record: ConsumerRecord[Any, Any], error: Exception) -> None:
     """Write the original record with headers that describe the error. Raise `error` if that would be a loop."""
+    producer.network.sync_required_by = "a consumer whose offsets pass its dead letters"
     if record.topic == topic:
         error.add_note(f"the record at offset {record.offset} is already in the dead-letter topic {topic}")
         raise error

@@ -127,6 +127,8 @@ class Network:
         self.view: ClusterView = ClusterView(explain_denial=self.denial_of_topic)
         self.role: Literal["DESCRIBE", "READ", "WRITE"] = "DESCRIBE"
         """What the client does with topics, for the messages of authorization errors."""
+        self.sync_required_by: str = ""
+        """If set, Ottla's brokers sync the topics that they create automatically for this client, and name this."""
         self._connections: dict[tuple[int, ApiKey | None], Connection] = {}
         self._opening: dict[tuple[int, ApiKey | None], asyncio.Lock] = {}
         self._coordinators: dict[tuple[int, str], int] = {}
@@ -514,7 +516,11 @@ class Network:
             KafkaError: Authentication failed.
         """
         requested = None if topics is None else tuple(MetadataRequestTopic(name=t) for t in sorted(topics))
-        message = MetadataRequest(topics=requested, allow_auto_topic_creation=auto_create)
+        message = MetadataRequest(
+            topics=requested,
+            allow_auto_topic_creation=auto_create,
+            sync_required_by=self.sync_required_by if auto_create else "",
+        )
         response: MetadataResponse = await self.send_any(ApiKey.METADATA, message)
         self.view.update(response, all_topics=topics is None)
         self._advertised |= {(b.host, b.port) for b in response.brokers}

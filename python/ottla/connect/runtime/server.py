@@ -38,7 +38,8 @@ def make_storage(settings: WorkerSettings) -> Storage:
             Path(config.offset_storage_file_filename) if config.offset_storage_file_filename else None
         )
     return KafkaStorage(
-        settings.own_settings(PRODUCER, "producer."),
+        # `producer.acks` is meant for the connectors. Sources confirm upstream what this producer has stored.
+        settings.own_settings(PRODUCER, "producer.") | {"acks": "all"},
         settings.own_settings(),
         configs=NewTopic(
             name=config.config_storage_topic,

@@ -22,7 +22,8 @@ from ottla.connect.runtime.calls import Calls, Retries, is_overridden, stop_task
 from ottla.connect.runtime.parts import Parts
 from ottla.connect.runtime.task_topics import TopicCreation
 from ottla.connect.runtime.tolerance import Tolerance, ToleranceExceeded
-from ottla.connect.worker.histories import TopicIds
+from ottla.connect.runtime.unsynced import UnsyncedTopics
+from ottla.connect.worker.histories import TopicIds, is_end_note
 from ottla.connect.worker.offsets import offset_record, partition_key
 from ottla.errors import ErrorCode, KafkaError
 
@@ -145,6 +146,7 @@ class SourceRunner:
         *,
         tolerance: Tolerance,
         topics: TopicCreation,
+        unsynced: UnsyncedTopics,
         flush_interval_ms: int,
         offsets_topics: Sequence[str],
     ) -> None:
@@ -153,7 +155,7 @@ class SourceRunner:
         self._transforms, self._converters = parts.transforms, parts.converters
         self._tolerance, self._retries, self._topics = tolerance, Retries(parts.common), topics
         self._flush_interval_ms, self._config_topic = flush_interval_ms, parts.config_topic
-        self._offsets_topics = offsets_topics
+        self._offsets_topics, self._unsynced = offsets_topics, unsynced
         self._transaction_interval_ms = _transaction_interval_ms(parts.common, flush_interval_ms)
         self._calls, self._can_reject = Calls(), is_overridden(task.on_rejected)
         self._stop = trio.Event()
@@ -178,13 +180,16 @@ class SourceRunner:
         if self._offsets_topics:
             async with self._producer.transaction():
                 pass  # fences the task's previous producer, so that the offsets read next are final
-        self._context.on_offsets(await self._worker.read_offsets(cluster_id))
+        stored = await self._worker.read_offsets(cluster_id)
+        await self._unsynced.verify(stored)
+        self._context.on_offsets([pair for pair in stored if not is_end_note(pair[0])])
         try:
             await self._calls(self._task.start)
             await self._keep(self._context.beginnings)
             await self._worker.on_healthy()
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._fail_when_replaced)
+                nursery.start_soon(self._unsynced.watch)
                 if self._offsets_topics:
                     await self._run_in_transactions()
                 else:
@@ -349,6 +354,7 @@ class SourceRunner:
 
     async def _wait(self, sent: _Sent) -> None:
         """Wait for acknowledgements, then notify the task. This may raise `KafkaError` or `ToleranceExceeded`."""
+        await self._unsynced.check_new()
         if isinstance(sent.deliveries, Deliveries):
             await sent.deliveries.wait()
         else:
@@ -401,6 +407,7 @@ class SourceRunner:
                 continue
             try:
                 self._sent.append(await self._send(records))
+                self._unsynced.on_sent(self._sent[-1].topics)
             except KafkaError as error:
                 await self._reject_denied(records, error)
                 self._sent.append(_Sent(records, (), set(), []))
@@ -434,8 +441,11 @@ class SourceRunner:
         async with self._committing:
             written, self._written = self._written, {}
             if offsets := list(written.values()):
+                if (notes := await self._unsynced.before_commit()) is None:
+                    self._written = written | self._written
+                    return
                 topic_ids, self._written_topic_ids = self._written_topic_ids, {}
-                await self._worker.write_offsets(offsets, topic_ids)
+                await self._worker.write_offsets([*notes, *offsets], topic_ids)
                 await self._calls(self._task.on_committed, offsets)
 
     # exactly once
@@ -472,6 +482,7 @@ class SourceRunner:
         async with self._producer.transaction():
             while True:
                 everything.append(sent := await self._send(records))
+                self._unsynced.on_sent(sent.topics)
                 offsets |= {partition_key(pair[0]): pair for pair in sent.offsets}
                 if trio.current_time() >= deadline or self._stop.is_set():
                     break

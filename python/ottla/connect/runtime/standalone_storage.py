@@ -16,7 +16,7 @@ from ottla.connect.api import ConnectError, RetriableError
 from ottla.connect.runtime.destination import Destination, open_destination
 from ottla.connect.runtime.storage import ConnectorTopic, Source, Storage
 from ottla.connect.worker.codec import StorageRecord, TaskId
-from ottla.connect.worker.histories import Histories, History, TopicIds
+from ottla.connect.worker.histories import Histories, History, TopicIds, incomplete
 from ottla.connect.worker.offsets import Json, OffsetChanges
 from ottla.connect.worker.offsets_file import MalformedOffsetsFile, read_offsets, write_offsets
 from ottla.errors import ErrorCode, KafkaError
@@ -191,9 +191,9 @@ class StandaloneStorage(Storage):
                 self._histories.put(name, History(history.cluster_id))
             return
         if missing and history.is_inherited:
-            raise _incomplete(name, f"the topic {min(missing)} was not migrated")
+            raise ConnectError(incomplete(name, f"the topic {min(missing)} was not migrated"))
         if loss := await destination.loss({at: end for at, end in ends.items() if at.topic not in missing}):
-            raise _incomplete(name, loss)
+            raise ConnectError(incomplete(name, loss))
         if missing:
             text = "%s: %d of its topics were deleted. It continues, and does not write their records again"
             log.warning(text, name, len(missing))
@@ -205,11 +205,3 @@ class StandaloneStorage(Storage):
         if self._file is not None:
             async with self._saving:
                 await anyio.to_thread.run_sync(write_private, self._file, write_offsets(self._histories.records()))
-
-
-def _incomplete(name: str, reason: str) -> ConnectError:
-    return ConnectError(
-        f"the cluster lacks records that this source has written, as after a restore or an incomplete migration: "
-        f"{reason}. Stop the connector, and then either read its source again with DELETE /connectors/{name}/offsets, "
-        "or set the offsets at which it continues with PATCH"
-    )

@@ -18,13 +18,14 @@ import msgspec
 
 from ottla.client import LATEST, Admin, Consumer, NewTopic, Producer, TopicPartition
 from ottla.client.lowlevel import (
+    SyncWatch,
     discard_cancelled_errors,
     ensure_state_topic,
 )
 from ottla.connect.runtime.clients import connection_settings, open_admin
 from ottla.connect.worker.codec import StorageRecord, TaskId
 from ottla.connect.worker.configs import Configs
-from ottla.connect.worker.histories import TopicIds
+from ottla.connect.worker.histories import TopicIds, is_end_note
 from ottla.connect.worker.offsets import Json, OffsetChanges, SourceOffsets, offset_record
 from ottla.connect.worker.statuses import Statuses
 from ottla.errors import ErrorCode, KafkaError
@@ -33,6 +34,8 @@ log = logging.getLogger("ottla.connect.storage")
 
 WRITE_TIMEOUT_S: Final = 30.0
 READ_TIMEOUT_S: Final = 60.0
+SYNC_CHECK_INTERVAL_S: Final = 30.0
+USER: Final = "Connect"
 
 
 class ConnectorTopic(msgspec.Struct, frozen=True, kw_only=True):
@@ -161,7 +164,11 @@ class KafkaStorage(Storage):
 
     async def follow(self) -> None:
         """Replay new records until cancelled, or until the consumer raises `KafkaError`."""
+        syncs, due_s = SyncWatch(self._admin.network, USER), 0.0
         while True:
+            if anyio.current_time() >= due_s:
+                await syncs.check(self._replays.keys())
+                due_s = anyio.current_time() + SYNC_CHECK_INTERVAL_S
             await self._read_some()
 
     async def fail_when_replaced(self) -> None:
@@ -183,7 +190,7 @@ class KafkaStorage(Storage):
 
     async def _make(self, admin: Admin, topic: NewTopic) -> list[TopicPartition]:
         """Create a topic if it is missing. An existing one must be compacted, or retention would delete state."""
-        count = await ensure_state_topic(admin, topic, "the worker's records")
+        count = await ensure_state_topic(admin, topic, "the worker's records", user=USER)
         if topic is self._topics[0] and count != 1:
             text = f"the config topic {topic.name} has {count} partitions: it must have one"
             raise KafkaError(ErrorCode.INVALID_PARTITIONS, text)
@@ -196,10 +203,13 @@ class KafkaStorage(Storage):
         await self._write(self._topics[1].name, records)
 
     async def offsets_of(self, source: Source) -> list[tuple[Json, Json]]:
-        return await self._read_offsets(source.name, source.own_topic, past_transactions=False)
+        offsets = await self._read_offsets(source.name, source.own_topic, past_transactions=False)
+        return [pair for pair in offsets if not is_end_note(pair[0])]
 
     async def alter(self, source: Source, offsets: OffsetChanges) -> None:
-        await self._write_offsets(source.name, offsets, source.own_topic)
+        # The user has decided where the source continues in the cluster as it is now.
+        notes = [(partition, None) for partition, _ in self._offsets.of(source.name) if is_end_note(partition)]
+        await self._write_offsets(source.name, [*offsets, *notes], source.own_topic)
 
     async def resume(self, task: TaskId, source: Source, cluster_id: str | None) -> list[tuple[Json, Json]]:
         return await self._read_offsets(source.name, source.own_topic, past_transactions=True)

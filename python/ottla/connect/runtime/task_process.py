@@ -32,6 +32,7 @@ from ottla.connect.runtime.channel import Channel, Message
 from ottla.connect.runtime.parts import Parts, make_parts
 from ottla.connect.runtime.task_topics import TopicCreation
 from ottla.connect.runtime.tolerance import Tolerance
+from ottla.connect.runtime.unsynced import UnsyncedTopics
 from ottla.connect.secrets import Redaction
 from ottla.connect.worker.histories import TopicIds
 
@@ -110,10 +111,17 @@ async def run_task(start: Message, worker: WorkerLink, listen: Listen) -> None:
 async def _run_source(start: Message, parts: Parts, tolerance: Tolerance, worker: WorkerLink, listen: Listen) -> None:
     context = source.Context(start["connector"], start["task"], start["producer"])
     settings = {**parts.connector.producer_defaults, **start["producer"]}
+    if (acks := str(settings.get("acks", "all")).strip().lower()) not in ("all", "-1"):
+        text = "%s has acks=%s, so its offsets can pass records that a failure then loses. Remove that producer setting"
+        log.warning(text, start["connector"], acks)
     async with (
         Producer(settings, transactional_id=start.get("transactional_id")) as producer,
         context.resources,
     ):
+        producer.network.sync_required_by = user = f"the connector {start['connector']}"
+        unsynced = UnsyncedTopics(
+            producer.network, start["producer"], connector=start["connector"], notes_ends=start["is_distributed"]
+        )
         runner = source.SourceRunner(
             parts.connector.task_type(parts.config, context),  # type: ignore[arg-type]
             context,
@@ -121,7 +129,8 @@ async def _run_source(start: Message, parts: Parts, tolerance: Tolerance, worker
             producer,
             parts,
             tolerance=tolerance,
-            topics=TopicCreation(start["config"], start["producer"], is_enabled=start["topic_creation"]),
+            topics=TopicCreation(start["config"], start["producer"], is_enabled=start["topic_creation"], user=user),
+            unsynced=unsynced,
             flush_interval_ms=start["flush_interval_ms"],
             offsets_topics=start.get("offsets_topics", ()),
         )

@@ -8,6 +8,7 @@ from typing import Final
 from ottla._common.expressions import pattern
 from ottla._config.reader import below
 from ottla.client import NewTopic
+from ottla.client.lowlevel import create_synced
 from ottla.connect.pipeline import names
 from ottla.connect.runtime.clients import open_admin
 from ottla.errors import ErrorCode, KafkaError
@@ -20,11 +21,13 @@ class TopicCreation:
     """The topic creation rules of a source.
 
     A topic uses the first group whose `include` matches its whole name and whose `exclude` does not. Without
-    `topic.creation.default.*`, topics are left to the broker's auto-creation.
+    `topic.creation.default.*`, topics are left to the broker's auto-creation. Either way they are synced, because the
+    source's offsets claim that they have its earlier data.
     """
 
-    def __init__(self, config: Mapping[str, str], settings: Mapping[str, str], *, is_enabled: bool) -> None:
-        self._settings = settings
+    def __init__(self, config: Mapping[str, str], settings: Mapping[str, str], *, is_enabled: bool, user: str) -> None:
+        """`user` names the connector, for the brokers' warnings."""
+        self._settings, self._user = settings, user
         self._known: set[str] = set()
         default = below(PREFIX + "default.", config)
         self._is_enabled = is_enabled and "replication.factor" in default and "partitions" in default
@@ -55,7 +58,7 @@ class TopicCreation:
             existing = {view.name for view in await admin.topics.list_topics(internal=True)}
             for topic in sorted(topics - existing - self._known):
                 try:
-                    await admin.topics.create([self.settings_of(topic)])
+                    await create_synced(admin.topics.create, self.settings_of(topic), self._user)
                 except KafkaError as error:
                     if error.code is not ErrorCode.TOPIC_ALREADY_EXISTS:
                         raise

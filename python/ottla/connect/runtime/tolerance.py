@@ -7,12 +7,14 @@ import traceback
 from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import replace
+from functools import partial
 from typing import Any, Final
 
 from ottla.client import NewTopic, Producer, ProducerRecord
 from ottla.client.lowlevel import (
     DEAD_LETTER_PRODUCER,
     DEAD_LETTER_TOPIC,
+    create_synced,
     ensure_service_topic,
     error_headers,
     known_timestamp,
@@ -54,7 +56,7 @@ def exception_class(error: Exception) -> str:
 def dead_letter_producer(settings: Mapping[str, str]) -> Producer:
     """Create a producer for `write_dead_letter`. The size limit for a connector's other records does not apply."""
     codec = {name: text for name, text in settings.items() if name == "compression.type" and text != "none"}
-    return Producer({**settings, **DEAD_LETTER_PRODUCER, **codec})
+    return Producer({**settings, **DEAD_LETTER_PRODUCER, **codec, "acks": "all"})
 
 
 class ToleranceExceeded(ConnectError):
@@ -81,12 +83,14 @@ class Tolerance:
         """Create the dead-letter topic if it is missing, and keep its producer open. This may raise `KafkaError`."""
         topic = NewTopic(name=self.topic, partitions=1, replication_factor=self._replication_factor)
         async with open_admin(settings) as admin:
+            # The connector's offsets pass a record once its dead letter is acknowledged.
+            create, user = partial(ensure_service_topic, admin), f"the connector {self._connector}"
             try:
-                await ensure_service_topic(admin, replace(topic, configs=DEAD_LETTER_TOPIC))
+                await create_synced(create, replace(topic, configs=DEAD_LETTER_TOPIC), user)
             except KafkaError as error:  # a hosted cluster may cap the size of records
                 if error.code not in (ErrorCode.POLICY_VIOLATION, ErrorCode.INVALID_CONFIG):
                     raise
-                await ensure_service_topic(admin, topic)
+                await create_synced(create, topic, user)
         async with dead_letter_producer(settings) as self.producer:
             yield
 

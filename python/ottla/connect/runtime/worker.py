@@ -437,6 +437,7 @@ class Worker:
                 **consumer,
             },
             "topic_creation": settings.config.topic_creation_enable,
+            "is_distributed": settings.config.group_id is not None,
             "flush_interval_ms": settings.config.offset_flush_interval_ms,
             "loggers": self._loggers,
         }

@@ -24,6 +24,7 @@ from ottla.connect.worker.offsets_file import MalformedOffsetsFile
 TopicIds = Mapping[str, str | None]
 """The ids of topics by name, or None where it is unknown."""
 _NOTES: Final = "__ottla.histories"
+_ENDS: Final = "__ottla.end.of"
 
 
 @dataclass(slots=True)
@@ -77,6 +78,31 @@ class History:
         """Record that this cluster has reached all ends, except for those of these topics."""
         kept = {at: end for at, end in self.ends.items() if at.topic not in deleted_topics}
         self.ends = {at: end._replace(cluster_id=self.cluster_id) for at, end in kept.items()}
+
+
+def is_end_note(partition: Json) -> bool:
+    """Return whether a stored source partition is one of `end_notes`, and not the connector's."""
+    return _ENDS in partition
+
+
+def end_notes(ends: Mapping[TopicPartition, Position]) -> list[tuple[Json, Json]]:
+    """Return the ends of a source's topics in the form of source offsets, as a distributed worker stores them."""
+    return [({_ENDS: at.topic, "partition": at.partition}, end._asdict()) for at, end in ends.items()]
+
+
+def noted_ends(offsets: Iterable[tuple[Json, Json]]) -> dict[TopicPartition, Position]:
+    """Return the ends among a source's stored offsets."""
+    notes = (pair for pair in offsets if is_end_note(pair[0]))
+    return {TopicPartition(key[_ENDS], key["partition"]): Position(**end) for key, end in notes}
+
+
+def incomplete(name: str, reason: str) -> str:
+    """Return the message for a source whose cluster lacks a part of its records."""
+    return (
+        "the cluster lacks records that this source has written, as after a restore, an incomplete migration or a "
+        f"power failure: {reason}. Stop the connector, and then either read its source again with "
+        f"DELETE /connectors/{name}/offsets, or set the offsets at which it continues with PATCH"
+    )
 
 
 def may_write_to(config: Mapping[str, str], topic: str) -> bool:

@@ -41,6 +41,7 @@ _MANAGED: Final = (
     ".throttled.replicas",
     "ottla.accept.lost.offsets",
     "ottla.backup.enable",
+    "ottla.sync.required.by",
     "diskless.enable",
     "remote.storage.enable",
 )

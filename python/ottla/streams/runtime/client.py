@@ -31,7 +31,7 @@ from ottla.client import (
     TopicsClient,
     TransactionsClient,
 )
-from ottla.client.lowlevel import Tasks, now_ms
+from ottla.client.lowlevel import Tasks, create_synced, now_ms
 from ottla.errors import AuthorizationError, ErrorCode, KafkaError
 from ottla.streams.runtime.bridge import Bridge
 from ottla.streams.runtime.offset_metadata import changelog_marker
@@ -372,9 +372,12 @@ class ThreadClient:
         return count
 
     async def create_topic(self, topic: NewTopic) -> None:
-        """Create a topic, unless another instance already has. Raises KafkaError."""
+        """Create a topic, unless another instance already has. Raises KafkaError.
+
+        It is synced, because the committed offsets claim that it has the results of the earlier input.
+        """
         try:
-            await self.topics.create([topic])
+            await create_synced(self.topics.create, topic, f"the application {self._settings.application_id}")
         except KafkaError as error:
             if error.code is not ErrorCode.TOPIC_ALREADY_EXISTS:
                 raise

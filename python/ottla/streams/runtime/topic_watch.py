@@ -18,8 +18,8 @@ CONFIRM_S: Final = 1.0
 CONFIRMATIONS: Final = 6
 """How often in a row, `CONFIRM_S` apart, a topic must be missing or have another id. A broker's metadata may lag."""
 _RESTORED: Final = (
-    "the cluster was restored while the application was running, so its stores may reflect records that are lost: "
-    "restart the application, which rebuilds them from their changelogs"
+    "the cluster was restored while the application was running, or an unsynced topic has had a power failure, so "
+    "its stores may reflect records that are lost: restart the application, which rebuilds them from their changelogs"
 )
 
 

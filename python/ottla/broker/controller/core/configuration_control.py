@@ -54,10 +54,13 @@ from ottla.broker.config.group import (
 from ottla.broker.config.mirror import MIRROR_STATE, mirror_state
 from ottla.broker.config.protection import check_protection
 from ottla.broker.config.queues import (
+    MIN_ISR,
     QUEUE_KEYS,
     changed_queue_settings,
     check_queue_settings,
     has_delay_topic,
+    holds_jobs,
+    min_isr_settings,
     needs_backup,
     new_queue_settings,
 )
@@ -74,9 +77,6 @@ _STORE_PREFIXES: Final = ("ssl.key.", "ssl.keystore.", "ssl.truststore.")
 """Prefixes of the key store and trust store settings (Kafka's `SslConfigs.RECONFIGURABLE_CONFIGS`)."""
 _STARTUP_ONLY: Final = ("listeners", "num.network.threads")
 """Settings that are dynamic in Kafka, but read only at startup here. A value that Kafka stored can be deleted."""
-
-
-MIN_ISR: Final = "min.insync.replicas"
 
 
 class Operation(IntEnum):
@@ -128,12 +128,20 @@ class ConfigurationControl:
     def topic_overrides(self, topic: str) -> Mapping[str, str]:
         return self._metadata.config(ResourceType.TOPIC, topic)
 
-    def new_queue_configs(self, topic: str, configs: Mapping[str, str], partitions: int) -> dict[str, str]:
-        """Return the settings that a new queue or delay topic gets in addition, or raise `Rejected`."""
+    def new_queue_configs(
+        self, topic: str, configs: Mapping[str, str], partitions: int, replicas: int
+    ) -> dict[str, str]:
+        """Return the settings that a new topic of a queue gets in addition, or raise `Rejected`."""
         try:
-            return new_queue_settings(topic, configs, partitions, self.topic_overrides)
+            added = new_queue_settings(topic, configs, partitions, self.topic_overrides)
         except InvalidConfig as wrong:
             raise Rejected(ErrorCode.INVALID_CONFIG, str(wrong)) from wrong
+        return added | self._queue_min_isr(configs, replicas)
+
+    def _queue_min_isr(self, configs: Mapping[str, str], replicas: int) -> dict[str, str]:
+        if not holds_jobs(configs):
+            return {}
+        return min_isr_settings(configs, replicas=replicas, default=self.effective_config().integer(MIN_ISR))
 
     def described_topic_configs(self, overrides: Mapping[str, str]) -> tuple[CreatableTopicConfigs, ...]:
         """Return the effective configuration of a new topic for the CreateTopics response."""
@@ -286,9 +294,13 @@ class ConfigurationControl:
 
     def _queue_configs(self, topic: str, after: Mapping[str, str]) -> dict[str, str]:
         try:
-            return changed_queue_settings(topic, after, self.topic_overrides)
+            added = changed_queue_settings(topic, after, self.topic_overrides)
         except InvalidConfig as wrong:
             raise Rejected(ErrorCode.INVALID_CONFIG, str(wrong)) from wrong
+        known = self._metadata.topic(topic)
+        if known is not None and not holds_jobs(self.topic_overrides(topic)):
+            added |= self._queue_min_isr(after, len(known.partitions[0].replicas))
+        return added
 
     def _backups_of_queue(self, queue: str, after: Mapping[str, str]) -> list[ConfigRecord]:
         """Return the records that back up a queue's delayed jobs and dead letters, if it begins to use the bucket."""

@@ -59,6 +59,7 @@ from ottla.broker.controller.core.credential_control import CredentialControl
 from ottla.broker.controller.core.directory_control import DirectoryControl
 from ottla.broker.controller.core.feature_control import FeatureControl
 from ottla.broker.controller.core.isr_control import IsrControl
+from ottla.broker.controller.core.loss_control import record_losses
 from ottla.broker.controller.core.mirror_control import MirrorControl
 from ottla.broker.controller.core.partition_control import PartitionControl
 from ottla.broker.controller.core.producer_ids import ProducerIdControl
@@ -71,6 +72,7 @@ from ottla.broker.controller.core.token_control import ExpireTokensRequest, Toke
 from ottla.broker.metadata.core.delta import MetadataDelta
 from ottla.broker.metadata.core.holdings import HoldingsRequest
 from ottla.broker.metadata.core.image import BrokerRegistration, MetadataImage
+from ottla.broker.metadata.core.loss_points import LossPointsRequest
 from ottla.broker.metadata.core.records import (
     BrokerRegistrationChangeRecord,
     Endpoint,
@@ -374,6 +376,7 @@ _HANDLERS: Final[Mapping[type, _Serve]] = {
     CreateMirrorTopicsRequest: lambda c, r, _now, _next: c.mirrors.create(r),
     AlterMirrorStateRequest: lambda c, r, _now, _next: c.mirrors.alter(r),
     PromoteMirrorTopicsRequest: lambda c, r, _now, _next: c.mirrors.promote(r),
+    LossPointsRequest: lambda c, r, _now, _next: record_losses(c.metadata, r),
     HoldingsRequest: lambda c, r, _now, _next: c.tiering.report(r),
     TokenRequest: lambda c, r, _now, _next: c.tokens.handle(r),
     ExpireTokensRequest: lambda c, r, _now, _next: c.tokens.expire(r),

@@ -13,7 +13,7 @@ from typing import Final
 from msgspec import Struct
 from msgspec.structs import replace
 
-from ottla._common.topics import check_topic_name
+from ottla._common.topics import SYNC_ENABLE, check_topic_name
 from ottla._protocol.messages.describe_configs import (
     DescribeConfigsRequest,
     DescribeConfigsResource,
@@ -44,6 +44,7 @@ from ottla.broker.config import (
     topic_setting,
 )
 from ottla.broker.config.bucket import DISKLESS
+from ottla.broker.config.sync import is_synced
 from ottla.broker.controller.core.result import Rejected
 from ottla.broker.metadata.core.image import MetadataImage
 from ottla.errors import ErrorCode, KafkaError
@@ -218,8 +219,10 @@ class ConfigDescriber(Struct, frozen=True, kw_only=True):
     def _topic_entries(self, overrides: Mapping[str, str]) -> Iterator[_Entry]:
         config = self.config
         # Kafka lacks these keys, so they are described only where they are set.
-        own = sorted(name for name in overrides if name == DISKLESS or name.startswith("ottla."))
-        for key in (*DESCRIBED_TOPIC_KEYS, *(TOPIC_KEYS[name] for name in own if name in TOPIC_KEYS)):
+        own = {name for name in overrides if name == DISKLESS or name.startswith("ottla.")}
+        if not is_synced(overrides, config):  # also if that is the brokers' default
+            own.add(SYNC_ENABLE)
+        for key in (*DESCRIBED_TOPIC_KEYS, *(TOPIC_KEYS[name] for name in sorted(own) if name in TOPIC_KEYS)):
             value, _ = topic_setting(key, overrides, config)
             settings = []
             if key.name in overrides:

@@ -42,7 +42,7 @@ from ottla.broker.controller.core.cluster_control import ClusterControl
 from ottla.broker.controller.core.configuration_control import ConfigurationControl
 from ottla.broker.controller.core.placement import check_replicas, place_replicas
 from ottla.broker.controller.core.result import RECORDS_MAX, ControllerResult, RandomSource, Rejected, random_topic_id
-from ottla.broker.metadata.core import mirrors
+from ottla.broker.metadata.core import loss_points, mirrors
 from ottla.broker.metadata.core.delta import MetadataDelta
 from ottla.broker.metadata.core.image import TopicImage
 from ottla.broker.metadata.core.records import (
@@ -151,7 +151,7 @@ class ReplicationControl:
             if topic.replication_factor > 1 or (topic.replication_factor == -1 and not topic.assignments):
                 topic = replace(topic, replication_factor=1)  # the bucket gives the requested durability
         assignment = self._assignment(topic)
-        configs |= self._configuration.new_queue_configs(topic.name, configs, len(assignment))
+        configs |= self._configuration.new_queue_configs(topic.name, configs, len(assignment), len(assignment[0]))
         topic_id, stored = topic_id or random_topic_id(self._random), {**configs, **(state or {})}
         records: list[MetadataRecord] = [TopicRecord(name=topic.name, topic_id=topic_id)]
         records += [
@@ -269,10 +269,11 @@ class ReplicationControl:
                 # Delayed jobs belong to their queue, and must not reach a later topic of the same name.
                 delayed = self._metadata.topics[self._metadata.topic_ids[delay_topic(topic.name)]]
                 to_delete[delayed.topic_id] = delayed
-        return ControllerResult(
-            response=DeleteTopicsResponse(responses=tuple(results)),
-            records=[*(RemoveTopicRecord(topic_id=each) for each in to_delete), *self._end_copies(to_delete.values())],
-        )
+        records: list[MetadataRecord] = [RemoveTopicRecord(topic_id=each) for each in to_delete]
+        records += self._end_copies(to_delete.values())
+        for topic_id in to_delete:
+            records += loss_points.removals_for(self._metadata.configs, topic_id)
+        return ControllerResult(response=DeleteTopicsResponse(responses=tuple(results)), records=records)
 
     def _end_copies(self, deleted: Iterable[TopicImage]) -> list[ConfigRecord]:
         """Remove the state of deleted copies. One that is created again begins above all their leader epochs."""

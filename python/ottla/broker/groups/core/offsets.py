@@ -41,6 +41,7 @@ from ottla.broker.groups.consumer.core.offsets import check_commit, check_fetch
 from ottla.broker.groups.core import records
 from ottla.broker.groups.core.caller import Caller
 from ottla.broker.groups.core.group_store import GroupTable
+from ottla.broker.groups.core.lost_offsets import within_log
 from ottla.broker.groups.core.records import OffsetCommitValue
 from ottla.broker.groups.streams.core.group import StreamsGroup, check_member
 from ottla.errors import ErrorCode
@@ -205,7 +206,7 @@ class Offsets:
                     topic_id=topic.topic_id,
                     partitions=tuple(
                         [
-                            _fetched(p, store.get_committed(request.group_id, topic.name, p), topic.topic_id)
+                            self._requested(topic, p, store.get_committed(request.group_id, topic.name, p))
                             for p in topic.partition_indexes
                         ]
                     ),
@@ -216,7 +217,15 @@ class Offsets:
 
     def listed(self, group_id: str) -> Iterator[tuple[tuple[str, int], OffsetCommitValue]]:
         """Yield the committed offsets of a group, without those of deleted topics."""
-        return (item for item in self._table.offsets.committed_items(group_id) if self._has_topic(item[1]))
+        image, items = self._table.topics.image, self._table.offsets.committed_items(group_id)
+        return ((at, within_log(image, at, value)) for at, value in items if self._has_topic(value))
+
+    def _requested(
+        self, topic: OffsetFetchRequestTopics, partition: int, value: OffsetCommitValue | None
+    ) -> OffsetFetchResponsePartitions:
+        if value is not None:
+            value = within_log(self._table.topics.image, (topic.name, partition), value)
+        return _fetched(partition, value, topic.topic_id)
 
     def _has_topic(self, value: OffsetCommitValue) -> bool:
         """Whether the offset's topic still exists. An offset outlives a topic that is deleted during a failover."""
@@ -251,7 +260,7 @@ class Offsets:
                             error_code=ErrorCode.UNSTABLE_OFFSET_COMMIT,
                         )
                         if store.is_pending(request.group_id, topic.name, p)
-                        else _fetched(p, store.get(request.group_id, topic.name, p), topic.topic_id)
+                        else self._requested(topic, p, store.get(request.group_id, topic.name, p))
                         for p in topic.partition_indexes
                     ]
                 ),

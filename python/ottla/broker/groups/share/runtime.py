@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any, cast
 import trio
 from msgspec.structs import asdict, replace
 
+from ottla._common.topics import CONSUMER_OFFSETS
 from ottla._protocol.messages.alter_share_group_offsets import (
     AlterShareGroupOffsetsRequest,
     AlterShareGroupOffsetsResponse,
@@ -48,10 +49,14 @@ from ottla.broker.coordinator.core.shard import Reply
 from ottla.broker.groups.core.caller import Caller
 from ottla.broker.groups.runtime import GroupCoordinator
 from ottla.broker.metadata.core.image import MetadataImage
+from ottla.broker.metadata.core.loss_points import has_loss_points
 from ottla.broker.network.decoding import SMALL_ITEMS_MAX
 from ottla.broker.network.time_slices import pause
 from ottla.broker.observability.event_log import EventLog
 from ottla.broker.replication.leaders import PartitionLeaders
+from ottla.broker.share.core.coordinator.state import NO_OFFSET
+from ottla.broker.share.core.sessions import ShareKey
+from ottla.broker.share.truncation import read_summary
 from ottla.broker.tasks import start_unless_stopped
 from ottla.errors import ErrorCode, KafkaError
 
@@ -118,8 +123,35 @@ class ShareGroups:
             )
             for topic_id, topic in requested.topics.items()
         }
-        errors = await self._initialize(requested.group_id, requested.state_epoch, offsets)
+        errors: Errors
+        try:
+            kept = await self._surviving_states(requested)
+        except KafkaError as error:
+            errors = {(topic_id, index): error.code for topic_id, starts in offsets.items() for index in starts}
+        else:
+            for topic_id, index in kept:
+                del offsets[topic_id][index]
+            offsets = {topic_id: starts for topic_id, starts in offsets.items() if starts}
+            errors = await self._initialize(requested.group_id, requested.state_epoch, offsets) if offsets else {}
         self._report(partition, requested.group_id, requested.topics, errors)
+
+    async def _surviving_states(self, requested: StatesInitializing) -> list[tuple[uuid.UUID, int]]:
+        """Return the partitions whose state has outlived the group's record of it. May raise `KafkaError`.
+
+        That takes a power failure and an unsynced `__consumer_offsets`. Initializing them again would repeat or skip
+        records, or be fenced for as long as the group's new epoch is below the state's.
+        """
+        image = self._image()
+        offsets_id = image.topic_ids.get(CONSUMER_OFFSETS)
+        if offsets_id is None or not has_loss_points(image.configs, offsets_id) or not self._states.has_topic():
+            return []
+        found = []
+        for topic_id, topic in requested.topics.items():
+            for index in topic.partitions:
+                summary = await read_summary(self._states, ShareKey(requested.group_id, topic_id, index))
+                if summary.start_offset != NO_OFFSET or summary.state_epoch > requested.state_epoch:
+                    found.append((topic_id, index))
+        return found
 
     async def _initialize(
         self, group_id: str, state_epoch: int, offsets: Mapping[uuid.UUID, Mapping[int, int]]

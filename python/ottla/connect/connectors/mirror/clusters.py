@@ -20,7 +20,7 @@ from ottla.client import (
     TopicPartition,
     TopicView,
 )
-from ottla.client.lowlevel import CONSUMER, check_positions, create_service_topic
+from ottla.client.lowlevel import CONSUMER, check_positions, create_service_topic, create_synced
 from ottla.connect.api import ConnectError
 from ottla.connect.connectors.mirror.config import MirrorConfig, matches
 from ottla.connect.connectors.mirror.offsets import OffsetMap, TopicIds
@@ -109,7 +109,7 @@ class Clusters:
         )
         try:
             with _explained():
-                await create_service_topic(self.target, topic)
+                await create_synced(partial(create_service_topic, self.target), topic, "a mirror connector")
         except KafkaError as error:
             if error.code is not ErrorCode.TOPIC_ALREADY_EXISTS:
                 raise
