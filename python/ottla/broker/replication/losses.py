@@ -147,6 +147,10 @@ class Losses:
         if point.is_likely:
             at = {"topic": topic.name, "partition": index}
             log.unlimited_warning("records_possibly_lost", **at, from_offset=offset, reason=_reason(point))
+        native = self._opened(topic, index)
+        known = None if native is None else native.lost_range()
+        if known is not None and (lost := range(max(known[0], offset), known[1])):
+            self._on_lost(topic.name, index, lost, "the high watermark had passed at least these")
 
     async def run(self) -> None:
         """Record the points of the partitions that this broker comes to lead, until cancelled."""
@@ -169,7 +173,11 @@ class Losses:
 
     def on_revealed(self, topic: str, index: int, lost: range, group_id: str) -> None:
         """Report offsets that a group had reached, and that the log has lost."""
-        reason = f"the group {group_id} had reached them, and continues at offset {lost.start}"
+        self._on_lost(
+            topic, index, lost, f"the group {group_id} had reached them, and continues at offset {lost.start}"
+        )
+
+    def _on_lost(self, topic: str, index: int, lost: range, reason: str) -> None:
         at = {"topic": topic, "partition": index}
         log.unlimited_warning("records_lost", **at, first_offset=lost.start, last_offset=lost[-1], reason=reason)
         self._report.record(
