@@ -460,12 +460,19 @@ impl LogDir {
     /// Unregisters a partition and renames its directory. Returns `None` if the directory was never created.
     fn move_away(&self, topic_partition: &TopicPartition, suffix: &str) -> Result<Option<PathBuf>> {
         self.release_from_journal(topic_partition, suffix == DELETED_SUFFIX)?;
+        let from = self.path.join(topic_partition.to_string());
+        let read_id = || meta::decode_partition(&self.files.fs.read(&from.join(meta::PARTITION_METADATA)).ok()?);
+        let stray_id = (suffix == STRAY_SUFFIX).then(read_id).flatten();
         let number = {
             let mut state = lock(&self.inventory.state);
-            state.cells.remove(topic_partition);
+            let entry = state.cells.remove(topic_partition).and_then(|cell| cell.entry());
             state.found.remove(topic_partition);
             state.rejected.remove(topic_partition);
             state.missing.remove(topic_partition);
+            // If another topic's directory has taken the place of the recorded log, that log is still missing.
+            if let Some(entry) = entry.filter(|entry| stray_id.is_some_and(|id| id != entry.contents.topic_id)) {
+                state.missing.insert(topic_partition.clone(), entry);
+            }
             state.removals += 1;
             state.removals
         };
@@ -474,7 +481,6 @@ impl LogDir {
         if let Err(error) = self.inventory.write_manifest_of(Some(topic_partition)) {
             self.warn(&error.to_string());
         }
-        let from = self.path.join(topic_partition.to_string());
         // Kafka appends 32 hex digits and truncates the name to fit a file name of 255 bytes.
         let mut name = topic_partition.to_string();
         name.truncate(255 - 32 - 1 - suffix.len());

@@ -110,6 +110,11 @@ class MetadataPublisher:
         return self._offset
 
     @property
+    def committed_brokers(self) -> Mapping[int, BrokerRegistration]:
+        """The registrations in the latest committed metadata, published or not."""
+        return self._delta.brokers
+
+    @property
     def has_had_brokers(self) -> bool:
         """Whether the latest committed metadata has a broker, unlike that of a new cluster."""
         return bool(self._delta.brokers)

@@ -516,7 +516,7 @@ class ReplicaManager:
         except KafkaError as error:
             if error.code is not ErrorCode.INCONSISTENT_TOPIC_ID:
                 raise
-            rename_conflicting_partition(self._plane, opening.topic, opening.partition)
+            rename_conflicting_partition(self._plane, opening.topic, opening.partition, is_alone=is_alone)
             create()
         if isinstance(role, Leader) and not is_alone:
             self._set_role(opening.topic, [opening.partition], role)

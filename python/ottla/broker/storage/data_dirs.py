@@ -295,7 +295,13 @@ def check_has_metadata(metadata_dir: str, log_dirs: Sequence[str]) -> None:
     """
     directory = Path(metadata_dir, METADATA_PARTITION)
     used = next((path for path in log_dirs if os.path.exists(Path(path, MANIFEST))), None)
-    if used is not None and not any(directory.glob("*.log")) and not any(directory.glob("*.checkpoint")):
+    is_formatted = os.path.exists(Path(metadata_dir, META_PROPERTIES))  # otherwise its disk is absent or has failed
+    if (
+        used is not None
+        and is_formatted
+        and not any(directory.glob("*.log"))
+        and not any(directory.glob("*.checkpoint"))
+    ):
         raise InvalidDataDirectory(
             f"{directory} has no metadata log, but {used} has records: restore that directory from a backup. "
             "`ottla dump --records` still prints the records"
@@ -335,6 +341,8 @@ def _read(path: Path, *, others: Sequence[str] = ()) -> dict[str, str] | None:
             raise InvalidDataDirectory(f"{path} is corrupt: {error}") from None
         if found.get("version") not in VERSIONS:
             raise InvalidDataDirectory(f"{path} is corrupt: its version is {found.get('version')!r}, not 0 or 1")
+        if found["version"] == "1" and (lacking := {"cluster.id", "node.id"} - found.keys()):
+            raise InvalidDataDirectory(f"{path} is corrupt: it has no {min(lacking)}")
         return found
     left_over = {LOCK, SECURITY, _temporary_path(path).name, *VOLUME_ENTRIES, *others}
     if foreign := {entry.name for entry in path.parent.iterdir()} - left_over:

@@ -9,7 +9,8 @@ from __future__ import annotations
 
 import contextlib
 import os
-from collections.abc import Callable, Collection, Sequence
+import uuid
+from collections.abc import Callable, Collection, Mapping, Sequence
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
@@ -17,7 +18,7 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from ottla._common.topics import METADATA_TOPIC
-from ottla.broker.metadata.core.image import TopicImage
+from ottla.broker.metadata.core.image import BrokerRegistration, TopicImage
 from ottla.broker.observability.event_log import EventLog
 from ottla.broker.storage.data_dirs import InvalidDataDirectory
 from ottla.broker.storage.partition_inventory import PartitionInventory
@@ -61,6 +62,22 @@ class StrayCounts:
             await in_thread(partial(self.count, log_dir))
 
 
+def check_owner(
+    directory_ids: Mapping[str, uuid.UUID], node_id: int, brokers: Mapping[int, BrokerRegistration]
+) -> None:
+    """Raise `InvalidDataDirectory` if a log directory is registered to another broker.
+
+    `meta.properties` has no checksum. Under a wrong node id, `rename_strays` would delete every partition.
+    """
+    for broker_id, broker in brokers.items():
+        for path, directory_id in directory_ids.items():
+            if broker_id != node_id and directory_id in broker.log_dirs:
+                raise InvalidDataDirectory(
+                    f"{path} belongs to broker {broker_id}, but its meta.properties says node.id={node_id}: "
+                    "correct that file, or use an empty directory for a new broker"
+                )
+
+
 def rename_strays(
     plane: DataPlane, find: Find, inventory: PartitionInventory, node_id: int, *, newly_added: Collection[str] = ()
 ) -> None:
@@ -102,11 +119,17 @@ def rename_strays(
                 holders[name, index] = path
 
 
-def rename_conflicting_partition(plane: DataPlane, topic: str, partition: int) -> None:
-    """Rename the directory of an earlier topic of this name. Blocking. May raise `OSError`."""
+def rename_conflicting_partition(plane: DataPlane, topic: str, partition: int, *, is_alone: bool = False) -> None:
+    """Rename the directory of an earlier topic of this name. Blocking. May raise `OSError`.
+
+    If it had taken the place of this topic's log, that log then opens as corrupt, so that no other replica truncates to
+    match it. A sole replica (`is_alone`) has nothing to wait for, and starts empty.
+    """
     for log_dir, info in enumerate(plane.log_dirs()):
         if (topic, partition) in info["partitions"]:
             _rename_stray(plane, log_dir, topic, partition)
+            if is_alone:
+                plane.discard_partition(log_dir, topic, partition)
 
 
 def _rename_stray(plane: DataPlane, log_dir: int, topic: str, partition: int) -> None:

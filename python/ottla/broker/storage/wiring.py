@@ -23,7 +23,7 @@ from ottla.broker.storage.partition_inventory import PartitionInventory
 from ottla.broker.storage.report import StorageReport
 from ottla.broker.storage.runtime import MaintenanceSettings, maintain_logs
 from ottla.broker.storage.scrub import Scrub
-from ottla.broker.storage.strays import StrayCounts, rename_strays
+from ottla.broker.storage.strays import StrayCounts, check_owner, rename_strays
 from ottla.broker.storage.unsynced import UnsyncedTopics
 from ottla.broker.threads import in_thread
 
@@ -92,12 +92,13 @@ class Storage:
             )
 
     async def check_directories(self, inventory: PartitionInventory) -> None:
-        """Reject log directories of another history, and rename stray partitions. Call it after the metadata's replay.
+        """Reject log directories of another history or broker, and rename strays. Call it after the metadata replay.
 
         Raises:
             InvalidDataDirectory, OSError: A directory cannot be used.
         """
         plane, metadata = self._plane, self._metadata
+        check_owner(self._directory_ids, metadata.node_id, metadata.committed_brokers)
         fork_id = first_producer_id(metadata.committed_configs)
         had = () if metadata.registration is None else metadata.registration.log_dirs
         added = {str(Path(path)) for path, directory_id in self._directory_ids.items() if directory_id not in had}

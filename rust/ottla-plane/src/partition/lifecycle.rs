@@ -695,15 +695,16 @@ impl Whereabouts {
 }
 
 /// Creates the directory if it is new, and ensures that `partition.metadata` has the topic id. The file is not synced
-/// and has no checksum, so it is rewritten if it is unreadable or contradicts the manifest.
+/// and has no checksum, so it is rewritten if it is unreadable or has flipped bits.
 fn prepare(dir: &LogDir, path: &Path, topic_id: TopicId, is_new: bool, cell: &CheckpointCell) -> Result<TopicId> {
     let fs = &dir.files.fs;
     let file = path.join(PARTITION_METADATA);
     let recorded = cell.contents().map(|contents| contents.topic_id);
+    let stored = if is_new { None } else { stored_topic_id(dir, path) };
     if is_new {
         fs.create_dir_all(path)
             .map_err(Error::storage("creating a partition's directory"))?;
-    } else if let Some(found) = stored_topic_id(dir, path).filter(|found| topic_id.is_zero() || *found == topic_id) {
+    } else if let Some(found) = stored.filter(|found| topic_id.is_zero() || *found == topic_id) {
         if recorded.is_some_and(|recorded| recorded != found && !recorded.is_zero()) {
             // An operator has put another directory in the place of the one that the manifest describes.
             cell.clear_contents();
@@ -711,9 +712,7 @@ fn prepare(dir: &LogDir, path: &Path, topic_id: TopicId, is_new: bool, cell: &Ch
             cell.log_start_offset.store(0, Ordering::Relaxed);
         }
         return Ok(found);
-    } else if let Some(found) = recorded
-        .filter(|id| !id.is_zero())
-        .or_else(|| stored_topic_id(dir, path))
+    } else if let Some(found) = owner(stored, recorded)
         && found != topic_id
         && !topic_id.is_zero()
     {
@@ -729,4 +728,14 @@ fn prepare(dir: &LogDir, path: &Path, topic_id: TopicId, is_new: bool, cell: &Ch
             .map_err(Error::storage("writing partition.metadata"))?;
     }
     Ok(topic_id)
+}
+
+/// Returns the topic of a directory, from the ids in `partition.metadata` and in the manifest.
+fn owner(stored: Option<TopicId>, recorded: Option<TopicId>) -> Option<TopicId> {
+    let (Some(stored), Some(recorded)) = (stored, recorded) else {
+        return stored.or(recorded.filter(|id| !id.is_zero()));
+    };
+    // Ids are random, so two that differ in no more than one character of the file are the same id.
+    let differences = stored.0.iter().zip(recorded.0).filter(|(a, b)| **a != *b).count();
+    Some(if differences <= 2 { recorded } else { stored })
 }

@@ -90,7 +90,36 @@ fn a_corrupt_log_is_left_alone() {
         "{error}"
     );
     assert_eq!(clean(&mut bench.cleaner, &bench.partition, WALL_MS), None);
-    assert_eq!(bench.cleaner.uncleanable().count(), 1);
+    let range = bench.partition.corrupt_ranges().remove(0);
+    assert_eq!((range.first_offset, range.end_offset), (0, 2));
+    assert!(bench.partition.fill(0..2, &[], WALL_MS).unwrap());
+    assert!(clean(&mut bench.cleaner, &bench.partition, WALL_MS).is_some());
+}
+
+#[test]
+fn a_compacted_segment_that_is_missing_short_or_outdated_is_corrupt() {
+    for change in ["removed", "halved", "outdated"] {
+        let mut bench = Bench::new(change, compacted());
+        for number in 0..10 {
+            bench.put(&[("a", Some(&"v".repeat(100))), (&number.to_string(), Some("1"))]);
+        }
+        bench.fill();
+        let path = bench.dir.path().join("t-0").join("00000000000000000000.log");
+        let outdated = std::fs::read(&path).unwrap();
+        bench.clean(WALL_MS);
+        bench.partition.close().unwrap();
+        bench.dir.close().unwrap();
+        let cleaned = std::fs::read(&path).unwrap();
+        match change {
+            "removed" => std::fs::remove_file(&path).unwrap(),
+            "halved" => std::fs::write(&path, &cleaned[..cleaned.len() / 2]).unwrap(),
+            _ => std::fs::write(&path, outdated).unwrap(),
+        }
+        let dir = LogDir::open(&dir_options(Arc::new(RealFs), bench.dir.path())).unwrap();
+        let partition = open(&dir, "t", compacted());
+        assert_eq!(partition.corrupt_ranges().len(), 1, "{change}");
+        assert_eq!(partition.offsets(), bench.partition.offsets(), "{change}");
+    }
 }
 
 #[test]

@@ -17,7 +17,7 @@ use ottla_record::control::MarkerType;
 use ottla_record::types::Isolation;
 
 use super::history::History;
-use super::support::{WALL_MS, append, open_as_leader, open_dir, settle, try_open};
+use super::support::{WALL_MS, append, open_as_leader, open_dir, settle, topic_partition, try_open};
 
 const START_OFFSET: i64 = 7;
 const EPOCH: i32 = 9;
@@ -297,6 +297,19 @@ fn a_removed_directory_keeps_its_offsets_and_can_be_filled() {
     assert_eq!(ranges, [(START_OFFSET, sample.history.end())]);
     sample.repair(&dir, &partition);
     sample.history.check_served(&partition, &String::new);
+}
+
+#[test]
+fn a_log_whose_place_another_topic_has_taken_is_corrupt() {
+    let sample = Sample::new();
+    let other = b"version: 0\ntopic_id: AAAAAAAAAAAAAAAAAAAAKg";
+    sample.fs.corrupt(Path::new("/log/t-0/partition.metadata"), Some(other));
+    let dir = open_dir(&sample.fs);
+    let rejected = try_open(&dir, "t", config());
+    assert!(matches!(rejected, Err(Error::InconsistentTopicId { .. })));
+    dir.set_aside(&topic_partition("t", 0)).unwrap();
+    let partition = open_as_leader(&dir, "t", config(), EPOCH).unwrap();
+    assert_eq!(partition.corrupt_ranges()[0].end_offset, sample.history.end());
 }
 
 #[test]

@@ -118,3 +118,17 @@ def test_a_node_whose_metadata_log_is_gone_does_not_start(data_dir: Path) -> Non
         with pytest.raises(BrokerFailed, match=r"cannot start: .*__cluster_metadata-0"):
             BrokerProcess(data_dir).start()
     assert segment(data_dir, 0).exists()
+
+
+@pytest.mark.parametrize(("old", "new"), [("node.id=1", "node.id=3"), ("cluster.id", "aluster.id")])
+def test_a_flipped_bit_in_meta_properties_stops_the_node_and_deletes_nothing(
+    data_dir: Path, old: str, new: str
+) -> None:
+    path = data_dir / "meta.properties"
+    original = path.read_text()
+    path.write_text(original.replace(old, new))
+    with pytest.raises(BrokerFailed, match=r"cannot start: .*meta\.properties"):
+        BrokerProcess(data_dir).start()
+    path.write_text(original)
+    with BrokerProcess(data_dir) as broker, Wire(broker.port) as wire:
+        assert wire.values("topic") == VALUES

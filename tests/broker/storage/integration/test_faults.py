@@ -361,7 +361,8 @@ def test_a_corrupt_coordinator_log_is_reported_with_the_position(tmp_path: Path,
     content[batch + at] ^= 0xFF
     segment.write_bytes(content)
     with broker, Wire(broker.port) as wire:
-        assert commit_offset(wire, 50) is ErrorCode.COORDINATOR_NOT_AVAILABLE
+        # The salvage of the segment restarts the load once.
+        wait_until(lambda: commit_offset(wire, 50) is ErrorCode.COORDINATOR_NOT_AVAILABLE)
         assert wire.produce("topic", b"value").error_code is ErrorCode.NONE
     failed = next(line for line in broker.output_path.read_text().splitlines() if "coordinator_load_failed" in line)
     assert "topic=__consumer_offsets partition=0 read_to=" in failed
