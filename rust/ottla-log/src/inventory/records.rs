@@ -1,6 +1,6 @@
 //! Keeps the manifest in step with the logs of a directory.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
@@ -80,9 +80,13 @@ impl Inventory {
     /// # Errors
     /// `Storage`. A later call writes these logs again.
     pub fn write_manifest_of(&self, name: Option<&TopicPartition>) -> Result<()> {
-        let (mut names, _) = std::mem::take(&mut *lock(&self.touched));
-        names.extend(name.cloned());
-        let written = self.write_entries(|state, manifest| changes(state, manifest, names.iter()));
+        let mut names = BTreeSet::new();
+        let written = self.write_entries(|state, manifest| {
+            // They are taken under the lock, so that no later call returns before they are written.
+            (names, _) = std::mem::take(&mut *lock(&self.touched));
+            names.extend(name.cloned());
+            changes(state, manifest, names.iter())
+        });
         written.inspect_err(|_| lock(&self.touched).0.append(&mut names))
     }
 

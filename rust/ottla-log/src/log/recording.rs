@@ -23,9 +23,21 @@ impl Log {
             aborted_digest: closed.aborted_digest,
         });
         let is_stable = |entry: &SegmentEntry| !self.replacing.contains(&entry.base_offset);
+        let recorded = self.log_start_offset..self.next_offset.min(self.io.cell.recorded_below());
         self.io.cell.update_contents(self.topic_id, |contents| {
             contents.closed = entries.filter(is_stable).collect();
             contents.active = Some(self.active_entry());
+            // A leader epoch that is lower than the log's, as after the metadata was recovered from an older copy,
+            // replaces the entries of the batches before it.
+            let starts = contents
+                .epochs
+                .entries()
+                .iter()
+                .map(|entry| entry.start_offset.max(recorded.start));
+            let is_changed = |offset| contents.epochs.epoch_of(offset) != self.epochs.epoch_of(offset);
+            if starts.filter(|offset| recorded.contains(offset)).any(is_changed) {
+                contents.foreign_below = self.next_offset;
+            }
             contents.epochs.clone_from(&self.epochs);
             // An epoch without records begins at every startup, and must not change the record of a quiet log.
             contents.epochs.truncate_from_end(self.next_offset);

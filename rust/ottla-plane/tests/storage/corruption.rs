@@ -313,6 +313,16 @@ fn a_log_whose_place_another_topic_has_taken_is_corrupt() {
 }
 
 #[test]
+fn a_lower_leader_epoch_does_not_make_older_batches_corrupt() {
+    let sample = Sample::new();
+    let dir = open_dir(&sample.fs);
+    let partition = open_as_leader(&dir, "t", config(), 3).unwrap();
+    append(&partition, &[b"new"], WALL_MS);
+    settle(&dir, &[&partition]);
+    assert_eq!(scrub(&dir, &partition), Vec::<String>::new());
+}
+
+#[test]
 fn a_log_whose_end_is_lost_reuses_no_offset() {
     let sample = Sample::new();
     let (path, _) = sample.files(is_segment).pop().unwrap();
