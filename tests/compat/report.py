@@ -136,7 +136,8 @@ def page() -> str:
         "rejected; [operations.md](operations.md) lists such limits.",
         "ApiVersions also lists five APIs that Kafka lacks, with the keys 18000 to 18004. Only `ottla migrate` and "
         "Ottla's tools [use them](decisions/mirroring.md).",
-        "Three things differ in a cluster. Tombstones and transaction markers outlive `delete.retention.ms` until "
+        "Four things differ in a cluster. When no replica is eligible, the most complete log is elected, and not the "
+        "last leader. Tombstones and transaction markers outlive `delete.retention.ms` until "
         "every replica has compacted past them. A replica on a full disk leaves the ISR while its broker keeps "
         "running. An unclean election of a partition whose logs are all lost fails with "
         "ELIGIBLE_LEADERS_NOT_AVAILABLE; `ottla topics accept-loss` uses the additional election type 100 for it.",

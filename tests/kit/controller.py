@@ -43,6 +43,7 @@ from ottla.broker.controller.core.result import Rejected
 from ottla.broker.metadata.core.delta import MetadataDelta
 from ottla.broker.metadata.core.features import supported_feature_ranges
 from ottla.broker.metadata.core.image import EMPTY_IMAGE, MetadataImage, PartitionRegistration
+from ottla.broker.metadata.core.log_reports import EpochStart, LogReport, LogReportsRequest, LogState
 from ottla.broker.metadata.core.records import FeatureLevelRecord, MetadataRecord, decode_record, encode_record
 from ottla.errors import ErrorCode
 
@@ -244,6 +245,27 @@ def crash(cluster: Cluster, broker_id: int) -> None:
 def come_back(cluster: Cluster, broker_id: int, *, clean: bool) -> None:
     cluster.register(broker_id, previous_broker_epoch=cluster.epochs[broker_id] if clean else -1)
     cluster.heartbeat(broker_id)
+
+
+def report_log(
+    cluster: Cluster,
+    broker_id: int,
+    end_offset: int = 0,
+    *,
+    epochs: Sequence[tuple[int, int]] = ((0, 0),),
+    state: LogState = LogState.SOUND,
+    name: str = "t",
+) -> None:
+    """Report a broker's log of a topic's partition 0. `epochs` has each epoch with its first offset."""
+    report = LogReport(
+        topic_id=cluster.image().topic_ids[name],
+        partition=0,
+        leader_epoch=cluster.partition(name).leader_epoch,
+        state=state,
+        end_offset=end_offset,
+        epochs=tuple(EpochStart(*start) for start in epochs),
+    )
+    cluster.call(LogReportsRequest(broker_id=broker_id, broker_epoch=cluster.epochs[broker_id], reports=(report,)))
 
 
 def request_assignment(

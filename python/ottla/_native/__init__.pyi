@@ -680,6 +680,12 @@ class Partition:
     def end_offset_for_epoch(self, leader_epoch: int, *, current_leader_epoch: int = -1) -> tuple[int, int]:
         """Return (leader epoch, end offset) for an epoch (KIP-320), or -1. May raise `KafkaError`. Non-blocking."""
 
+    def log_tail(self, count: int) -> tuple[int, list[tuple[int, int]]]:
+        """Return the log end offset, and (epoch, first offset) of the newest `count` epochs with records. Non-blocking.
+
+        Raises `KafkaError` if the log is offline.
+        """
+
     def delete_records(self, offset: int) -> int:
         """Advance the log start offset to `offset` (-1: the high watermark), and return the new one. Non-blocking.
 

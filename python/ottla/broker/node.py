@@ -265,6 +265,7 @@ class BrokerServer:
         self._storage.assignments.on_published(published)
         self._storage.unsynced.on_published(published)
         self._losses.on_published(published)
+        self._replication.log_reporter.on_published(published)
         if self._remote is not None:
             self._remote.runtime.on_published(published)
         self._groups.coordinator.on_published(published)
@@ -318,7 +319,9 @@ class BrokerServer:
         await self._losses.on_startup(found)
 
         begin = partial(last_registration.begin, publisher.incarnation_id, publisher.registration, found)
-        await self._metadata.lifecycle.start(previous_broker_epoch=await in_thread(begin))
+        await self._metadata.lifecycle.register(previous_broker_epoch=await in_thread(begin))
+        await self._storage.assignments.report_corruption()
+        await self._metadata.lifecycle.unfence()
         last_registration.has_opened_logs = True
 
         # The following services need the broker epoch.

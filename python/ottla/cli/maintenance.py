@@ -30,7 +30,10 @@ def elect_leaders(
         list[str] | None, typer.Option("--topic", "-t", help="TOPIC or TOPIC:PARTITION. Repeatable. Default: all.")
     ] = None,
     unclean: Annotated[
-        bool, typer.Option("--unclean", help="Elect out-of-sync replicas where there is no leader. This loses records.")
+        bool,
+        typer.Option(
+            "--unclean", help="Where there is no leader, elect the most complete live replica. This can lose records."
+        ),
     ] = False,
     yes: Yes = False,
     as_json: AsJson = False,

@@ -177,6 +177,8 @@ def of_partitions(snapshot: ClusterSnapshot, degraded: Mapping[str, Iterable[int
                     cause = "disk"
                 elif replica in view.isr:
                     continue
+                elif is_offline:
+                    cause = "waiting"
                 else:
                     cause = "moving" if moving is not None and replica in moving.adding else "slow"
                 causes.setdefault((is_offline, cause, replica), []).append(partition)
@@ -196,9 +198,14 @@ def of_partitions(snapshot: ClusterSnapshot, degraded: Mapping[str, Iterable[int
                 "It rejoins the ISR when it has copied them from another replica.",
             ),
             "moving": (f"A reassignment copies to broker {broker_id}, which has {has}.", "This ends by itself."),
+            "waiting": (
+                f"Broker {broker_id} runs but may lack acknowledged records, so it may not lead. The election waits "
+                "for a replica that was in sync or, after a crash of them all, for every replica to report its log.",
+                "Bring the other replicas back. `ottla cluster elect-leaders --unclean` elects the most complete log "
+                "of the running brokers instead, which can lose records.",
+            ),
             "slow": (
-                f"Broker {broker_id} runs but is out of sync"
-                + (", so it may not lead." if is_offline else f": it has {has}."),
+                f"Broker {broker_id} runs but is out of sync: it has {has}.",
                 "After a restart it catches up by itself. Otherwise check its disk, network and replication throttles.",
             ),
         }[cause]

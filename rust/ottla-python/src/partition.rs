@@ -494,6 +494,12 @@ impl Partition {
         Ok((leader_epoch, end_offset))
     }
 
+    fn log_tail(&self, py: Python<'_>, count: usize) -> PyResult<(i64, Vec<(i32, i64)>)> {
+        let (end_offset, epochs) = self.core.log_tail(count).map_err(|error| into_py(py, &error))?;
+        let epochs = epochs.iter().map(|entry| (entry.epoch, entry.start_offset));
+        Ok((end_offset, epochs.collect()))
+    }
+
     fn delete_records(&self, py: Python<'_>, offset: i64) -> PyResult<i64> {
         self.core.delete_records(offset).map_err(|error| into_py(py, &error))
     }

@@ -16,7 +16,7 @@ from ottla.broker.metadata.core.records import (
 )
 from ottla.errors import ErrorCode
 from tests.broker.controller import test_isr
-from tests.kit.controller import Cluster, assign, come_back, crash, create, request_assignment, summary
+from tests.kit.controller import Cluster, assign, come_back, crash, create, report_log, request_assignment, summary
 
 FIRST, SECOND, THIRD = (uuid.UUID(int=500 + number) for number in range(3))
 UNKNOWN = uuid.UUID(int=999)
@@ -128,6 +128,11 @@ def test_the_last_replica_in_sync_leads_again_when_its_log_is_back(elr: bool, re
         come_back(cluster, 1, clean=True)
     assert cluster.partition("t").leader == NO_LEADER
     bring_back()
+    if elr and (restarts or how == DIRECTORY_LOST):
+        assert cluster.partition("t").leader == NO_LEADER, "it may have lost records that the other replica has"
+        come_back(cluster, 2, clean=True)
+        report_log(cluster, 1, 200)
+        report_log(cluster, 2, 100)
     assert summary(cluster.partition("t")) == (1, (1,), (), ())
 
 

@@ -17,7 +17,7 @@ from ottla._protocol.messages.create_topics import (
 from ottla._protocol.messages.elect_leaders import ElectLeadersRequest, TopicPartitions
 from ottla.broker.metadata.core.records import NO_LEADER, ConfigRecord
 from ottla.errors import ErrorCode
-from tests.kit.controller import Cluster, assign, come_back, crash, create, propose, started, summary
+from tests.kit.controller import Cluster, assign, come_back, crash, create, propose, report_log, started, summary
 
 
 @pytest.mark.parametrize("version", [2, 3])
@@ -115,8 +115,11 @@ def test_a_crashed_replica_is_not_eligible() -> None:
     come_back(cluster, 2, clean=False)
     assert summary(cluster.partition("t")) == (NO_LEADER, (), (1,), (1,))
     come_back(cluster, 1, clean=False)
+    assert summary(cluster.partition("t")) == (NO_LEADER, (), (), (1,)), "their logs must be compared"
+    for broker_id in cluster.partition("t").replicas:
+        report_log(cluster, broker_id)
     partition = cluster.partition("t")
-    assert summary(partition) == (1, (1,), (), ()), "all have crashed: the last leader has the most"
+    assert summary(partition) == (1, (1,), (), ())
     assert partition.leader_recovery_state == 1
     assert propose(cluster, (1, 2), recovering=1).error_code is ErrorCode.INVALID_REQUEST, "alone until recovered"
     assert propose(cluster, (1, 2)).leader_recovery_state == 0

@@ -35,7 +35,7 @@ class Controller:
 def start(controller: Controller) -> BrokerLifecycle:
     lifecycle = BrokerLifecycle(
         controller,
-        SimpleNamespace(image=SimpleNamespace(offset=9)),  # type: ignore[arg-type]
+        SimpleNamespace(image=SimpleNamespace(offset=9), wait_published=trio.sleep),  # type: ignore[arg-type]
         node_id=1,
         incarnation_id=uuid.UUID(int=1),
         cluster_id="c",
@@ -44,7 +44,12 @@ def start(controller: Controller) -> BrokerLifecycle:
         rack=None,
         heartbeat_interval_ms=2000,
     )
-    trio.run(lifecycle.start, clock=trio.testing.MockClock(autojump_threshold=0))
+
+    async def main() -> None:
+        await lifecycle.register()
+        await lifecycle.unfence()
+
+    trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0))
     return lifecycle
 
 

@@ -144,11 +144,9 @@ class Assigning:
 
     def partition(self, topic: str, index: int) -> Any:
         log_dir = self.log_dirs.get((topic, index))
-        return (
-            None
-            if log_dir is None
-            else SimpleNamespace(topic=topic, partition=index, log_dir=log_dir, topic_id=TOPIC.bytes)
-        )
+        if log_dir is None:
+            return None
+        return SimpleNamespace(topic=topic, partition=index, log_dir=log_dir, topic_id=TOPIC.bytes, corrupt_ranges=list)
 
     async def _assign(self, assignments: Report) -> None:
         await trio.lowlevel.checkpoint()

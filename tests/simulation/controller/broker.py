@@ -20,6 +20,7 @@ from ottla._protocol.messages.broker_registration import (
 )
 from ottla.broker.metadata.core.image import EMPTY_IMAGE, BrokerRegistration
 from ottla.broker.metadata.core.image import Replica as At
+from ottla.broker.metadata.core.log_reports import EpochStart, LogReport, LogReportsRequest, LogState
 from ottla.broker.replication.core.roles import Follower, Leader, role_of
 from ottla.errors import ErrorCode
 from tests.kit.controller import CLUSTER_ID, FEATURES
@@ -72,6 +73,7 @@ class Broker:
         if world.now_ms >= self.heartbeat_due_ms:
             self.heartbeat_due_ms = world.now_ms + HEARTBEAT_MS
             self._register() if self.epoch < 0 else self._heartbeat()
+            self._report_logs()
         for at, replica in self.replicas.items():
             if isinstance(replica.role, Follower) and replica.role.leader_id >= 0 and self.epoch >= 0:
                 world.send_fetch(self, world.brokers[replica.role.leader_id], at, replica.fetch(self.epoch))
@@ -104,6 +106,27 @@ class Broker:
             want_shut_down=self.wants_to_go,
         )
         self.world.call_controller(self, request, self._on_heard)
+
+    def _report_logs(self) -> None:
+        reports = []
+        for (topic_id, index), replica in self.replicas.items():
+            if not isinstance(replica.role, Follower) or replica.role.leader_id >= 0:
+                continue
+            starts: dict[int, int] = {}
+            for offset, (epoch, _) in enumerate(replica.log):
+                starts.setdefault(epoch, offset)
+            report = LogReport(
+                topic_id=topic_id,
+                partition=index,
+                leader_epoch=replica.role.leader_epoch,
+                state=LogState.SOUND,
+                end_offset=len(replica.log),
+                epochs=tuple(EpochStart(epoch, offset) for epoch, offset in starts.items()),
+            )
+            reports.append(report)
+        if reports:
+            request = LogReportsRequest(broker_id=self.node, broker_epoch=self.epoch, reports=tuple(reports))
+            self.world.call_controller(self, request, lambda _response: None)
 
     def _on_heard(self, response: BrokerHeartbeatResponse) -> None:
         if response.error_code in (ErrorCode.STALE_BROKER_EPOCH, ErrorCode.BROKER_ID_NOT_REGISTERED):

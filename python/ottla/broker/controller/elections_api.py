@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
+from typing import Final
 
 import trio
+from msgspec.structs import replace
 
 from ottla._protocol.messages.alter_partition_reassignments import (
     AlterPartitionReassignmentsRequest,
@@ -17,6 +19,7 @@ from ottla._protocol.messages.elect_leaders import (
     ElectLeadersResponse,
     PartitionResult,
     ReplicaElectionResult,
+    TopicPartitions,
 )
 from ottla._protocol.messages.list_partition_reassignments import (
     ListPartitionReassignmentsRequest,
@@ -25,6 +28,8 @@ from ottla._protocol.messages.list_partition_reassignments import (
 from ottla.broker.metadata.channel import ControllerChannel
 from ottla.broker.network.context import RequestContext
 from ottla.errors import ErrorCode, KafkaError
+
+ELECTION_RETRY_S: Final = 0.1
 
 
 @dataclass(slots=True)
@@ -37,8 +42,7 @@ class ElectionApi:
         failed: KafkaError = KafkaError(ErrorCode.REQUEST_TIMED_OUT)
         with trio.move_on_after(max(request.timeout_ms, 0) / 1000):
             try:
-                response: ElectLeadersResponse = await self.controller.handle(request)
-                return response
+                return await self._elect(request)
             except KafkaError as error:
                 failed = error
         wanted = () if request.topic_partitions is None else request.topic_partitions
@@ -53,6 +57,24 @@ class ElectionApi:
                     ),
                 )
                 for topic in wanted
+            ),
+        )
+
+    async def _elect(self, request: ElectLeadersRequest) -> ElectLeadersResponse:
+        """Hold the elections, and repeat those that wait for the replicas' reports or for a repair."""
+        results: dict[str, dict[int, PartitionResult]] = {}
+        response: ElectLeadersResponse = await self.controller.handle(request)
+        pending = _merge(response, into=results)
+        if not pending:
+            return response
+        while pending:
+            await trio.sleep(ELECTION_RETRY_S)
+            response = await self.controller.handle(replace(request, topic_partitions=pending))
+            pending = _merge(response, into=results)
+        return ElectLeadersResponse(
+            replica_election_results=tuple(
+                ReplicaElectionResult(topic=topic, partition_result=tuple(of_topic.values()))
+                for topic, of_topic in results.items()
             ),
         )
 
@@ -92,3 +114,17 @@ class ElectionApi:
     ) -> ListPartitionReassignmentsResponse:
         response: ListPartitionReassignmentsResponse = await self.controller.handle(request)
         return response
+
+
+def _merge(
+    response: ElectLeadersResponse, *, into: dict[str, dict[int, PartitionResult]]
+) -> tuple[TopicPartitions, ...]:
+    """Add a response's results to those by topic and partition, and return the partitions that are still pending."""
+    pending = []
+    for topic in response.replica_election_results:
+        results = topic.partition_result
+        into.setdefault(topic.topic, {}).update((result.partition_id, result) for result in results)
+        indexes = [result.partition_id for result in results if result.error_code is ErrorCode.REPLICA_NOT_AVAILABLE]
+        if indexes:
+            pending.append(TopicPartitions(topic=topic.topic, partitions=tuple(indexes)))
+    return tuple(pending)

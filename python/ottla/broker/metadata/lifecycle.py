@@ -50,7 +50,7 @@ _REJECTION_REASONS: Final = {
 
 
 class BrokerLifecycle:
-    """Registers the broker and keeps it registered. `broker_epoch` is -1 before `start`."""
+    """Registers the broker and keeps it registered. `broker_epoch` is -1 before `register`."""
 
     def __init__(
         self,
@@ -94,8 +94,8 @@ class BrokerLifecycle:
             log_dirs=tuple(directory_ids),
         )
 
-    async def start(self, *, previous_broker_epoch: int = -1) -> None:
-        """Register, and wait until the broker is unfenced and its partitions are served.
+    async def register(self, *, previous_broker_epoch: int = -1) -> None:
+        """Register, and wait until the broker has opened its logs. It is still fenced.
 
         Args:
             previous_broker_epoch: The epoch of the previous run if it lost no acknowledged records, else -1.
@@ -105,6 +105,10 @@ class BrokerLifecycle:
         """
         self._registration = replace(self._registration, previous_broker_epoch=previous_broker_epoch)
         await self._register()
+        await self._metadata.wait_published(self.broker_epoch)
+
+    async def unfence(self) -> None:
+        """Wait until the broker is unfenced and its partitions are served. Raises as `register` does."""
         while True:
             response = await self._heartbeat(is_starting=True)
             if response is not None and not response.is_fenced:
@@ -113,7 +117,7 @@ class BrokerLifecycle:
         log.info("unfenced", broker_epoch=self.broker_epoch)
 
     async def run(self) -> None:
-        """Send heartbeats until cancelled. Raises as `start` if the broker has to register again and is rejected."""
+        """Send heartbeats until cancelled. Raises as `register` if the broker must register again and is rejected."""
         while True:
             await trio.sleep(self._heartbeat_interval_s)
             await self._heartbeat()

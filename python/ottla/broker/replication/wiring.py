@@ -15,6 +15,7 @@ from ottla.broker.metadata.runtime import MetadataPublisher
 from ottla.broker.network.handlers import Handlers
 from ottla.broker.replication.leaders import PartitionLeaders
 from ottla.broker.replication.links import connect_fetchers
+from ottla.broker.replication.log_reports import LogReporter
 from ottla.broker.replication.manager import ReplicaManager
 from ottla.broker.replication.runtime import IsrChanges
 from ottla.broker.rpc.broker_peers import BrokerPeers
@@ -66,10 +67,11 @@ class Replication:
             image=lambda: metadata.image,
             config=lambda: metadata.broker_config,
         )
+        self.log_reporter = LogReporter(plane, controller, node_id=node_id, broker_epoch=broker_epoch)
         if credentials is not None:
             credentials.config = lambda: metadata.broker_config
         connect = partial(connect_fetchers, plane, plane.delegate_links(), credentials, dirs.cluster_id)
-        self._tasks: list[Callable[[], Awaitable[None]]] = [isr_changes.run, connect]
+        self._tasks: list[Callable[[], Awaitable[None]]] = [isr_changes.run, self.log_reporter.run, connect]
 
         @handlers.register(ApiKey.LIST_OFFSETS, ApiKey.OFFSET_FOR_LEADER_EPOCH)
         def offset_api() -> object:
@@ -98,6 +100,6 @@ class Replication:
             moved.set()
 
     def start(self, services: trio.Nursery) -> None:
-        """Start proposing ISR changes and connecting fetchers, after the broker is unfenced."""
+        """Start proposing ISR changes, reporting logs and connecting fetchers, after the broker is unfenced."""
         for task in self._tasks:
             services.start_soon(task)

@@ -17,6 +17,7 @@ import trio
 
 from ottla.broker.metadata.core.image import EMPTY_IMAGE, MetadataImage, PartitionRegistration, Replica, TopicImage
 from ottla.broker.metadata.core.records import (
+    DIRECTORY_CORRUPT,
     DIRECTORY_FAILED,
     DIRECTORY_FULL,
     DIRECTORY_LOST,
@@ -34,7 +35,7 @@ if TYPE_CHECKING:
 
 log = EventLog("directories")
 
-_UNASSIGNED: Final = frozenset({DIRECTORY_UNASSIGNED, DIRECTORY_MIGRATING, DIRECTORY_FULL})
+_UNASSIGNED: Final = frozenset({DIRECTORY_UNASSIGNED, DIRECTORY_MIGRATING, DIRECTORY_FULL, DIRECTORY_CORRUPT})
 """The ids that do not say which directory a replica is in."""
 ASSIGNMENTS_MAX: Final = 2000
 """Maximum replicas per request to the controller."""
@@ -136,6 +137,7 @@ class DirectoryAssignments:
         self._pending: dict[Replica, uuid.UUID] = {}
         self._woken = trio.Event()
         self._full: set[int] = set()
+        self._corrupt: set[Replica] = set()
         self.has_peers = trio.Event()
         """Set once another broker has registered."""
 
@@ -143,6 +145,8 @@ class DirectoryAssignments:
         self._image = image = published.image
         if len(image.brokers) > 1:
             self.has_peers.set()
+        if published.delta.removed_topics:
+            self._corrupt = {replica for replica in self._corrupt if replica[0] in image.topics}
         self._report_changes(None if published.is_retry else published.delta.changed_partitions)
 
     def set_full(self, log_dirs: set[int]) -> None:
@@ -150,6 +154,49 @@ class DirectoryAssignments:
         if log_dirs != self._full:
             self._full = log_dirs
             self._report_changes(None)
+
+    def on_corruption_changed(self, topic: str, index: int) -> None:
+        """Report that a replica is corrupt, so that the controller lets another one lead, or that it is repaired."""
+        partition = self._plane.partition(topic, index)
+        if partition is None:
+            return
+        replica = uuid.UUID(bytes=partition.topic_id), index
+        is_corrupt = bool(partition.corrupt_ranges())
+        if is_corrupt == (replica in self._corrupt):
+            return
+        if is_corrupt:
+            self._corrupt.add(replica)
+        else:
+            self._corrupt.remove(replica)
+        self.on_moved(topic, index)
+
+    async def report_corruption(self) -> None:
+        """Report the corruption that startup has found. Call it before the broker is unfenced, and could be elected."""
+        corrupt = [self._plane.partition(topic, index) for topic, index in self._plane.corrupt_partitions()]
+        partitions = [partition for partition in corrupt if partition is not None]
+        if not partitions:
+            return
+        # Only a clean shutdown records the exact end of a log. Otherwise a log with a corrupt tail may have been
+        # longer, and would be too short to lead even after its repair. Reporting it as lost ends its eligibility.
+        log_dirs = self._plane.log_dirs()
+        uncertain = [p for p in partitions if not log_dirs[p.log_dir]["was_clean"] and self._has_corrupt_tail(p)]
+        for partition in uncertain:
+            self.set_failed(partition.topic, partition.partition, partition.topic_id, DIRECTORY_LOST)
+        await self._send_pending()
+        for partition in uncertain:
+            self.set_failed(partition.topic, partition.partition, partition.topic_id, None)
+        for partition in partitions:
+            self.on_corruption_changed(partition.topic, partition.partition)
+        await self._send_pending()
+
+    def _has_corrupt_tail(self, partition: Partition) -> bool:
+        end_offset = partition.offsets().log_end_offset
+        is_at_end = any(corrupt.end_offset >= end_offset for corrupt in partition.corrupt_ranges())
+        return is_at_end and self._has_other_replicas(partition)
+
+    def _has_other_replicas(self, partition: Partition) -> bool:
+        registration = self._image.partition(partition.topic, partition.partition)
+        return registration is not None and len(registration.replicas) > 1
 
     def on_not_opened(self, topic_id: bytes, index: int) -> None:
         """Report a replica that could not be opened, so that other replicas take over until it is."""
@@ -163,7 +210,7 @@ class DirectoryAssignments:
             changed = {topic.topic_id: topic.partitions.keys() for topic in image.topics.values()}
         for topic_id, indexes in changed.items():
             topic = image.topics[topic_id]
-            if not self._failed and not self._full:
+            if not (self._failed or self._full or self._corrupt):
                 states = {topic.partitions[index] for index in indexes}
                 if all(self._directory_ids == (state.directory_of(self._node_id),) for state in states):
                     continue
@@ -219,7 +266,7 @@ class DirectoryAssignments:
         if (failed := self._failed.get((topic.topic_id, index))) is not None:
             # Accepting a loss overwrites the new leader's marker with a real directory.
             return None if known in (DIRECTORY_FAILED, DIRECTORY_LOST) else failed
-        if self._directory_ids == (known,) and not self._full:
+        if self._directory_ids == (known,) and not (self._full or self._corrupt):
             return None
         partition = self._plane.partition(topic.name, index)
         if partition is None or partition.topic_id != topic.topic_id.bytes:
@@ -229,9 +276,10 @@ class DirectoryAssignments:
 
     def _directory_of(self, partition: Partition) -> uuid.UUID:
         """Return the id to report for an online replica. No other broker could take over from a sole replica."""
-        if partition.log_dir in self._full:
-            registration = self._image.partition(partition.topic, partition.partition)
-            if registration is not None and len(registration.replicas) > 1:
+        if self._has_other_replicas(partition):
+            if partition.corrupt_ranges():
+                return DIRECTORY_CORRUPT
+            if partition.log_dir in self._full:
                 return DIRECTORY_FULL
         return self._directory_ids[partition.log_dir]
 
@@ -240,11 +288,14 @@ class DirectoryAssignments:
         while True:
             await self._woken.wait()
             self._woken = trio.Event()
-            while batch := dict(islice(self._pending.items(), ASSIGNMENTS_MAX)):
-                try:
-                    await self._assign(batch)
-                except KafkaError as error:
-                    log.info("assignments_postponed", count=len(self._pending), reason=str(error))
-                    await trio.sleep(RETRY_S)
-                else:
-                    self._pending = {at: to for at, to in self._pending.items() if batch.get(at) != to}
+            await self._send_pending()
+
+    async def _send_pending(self) -> None:
+        while batch := dict(islice(self._pending.items(), ASSIGNMENTS_MAX)):
+            try:
+                await self._assign(batch)
+            except KafkaError as error:
+                log.info("assignments_postponed", count=len(self._pending), reason=str(error))
+                await trio.sleep(RETRY_S)
+            else:
+                self._pending = {at: to for at, to in self._pending.items() if batch.get(at) != to}

@@ -65,6 +65,7 @@ class Storage:
         self.report = StorageReport()
         self._corruption = CorruptionWatch(plane, metadata)
         self.on_corruption_changed = self._corruption.on_changed
+        self.on_corruption_changed.append(self.assignments.on_corruption_changed)
         self._scrub = Scrub(plane, len(log_dirs), lambda: metadata.broker_config)
         self.report.scrub = self._scrub.progress
         self.report.sources.append(self.unsynced.conditions)

@@ -3,6 +3,7 @@
 use std::io;
 use std::sync::Arc;
 
+use ottla_log::epoch_cache::EpochEntry;
 use ottla_log::error::{Error, Result};
 use ottla_log::fs::LogFile;
 use ottla_log::integrity::Fault;
@@ -197,6 +198,22 @@ impl Partition {
             return Err(Error::storage("looking up a timestamp")(io::ErrorKind::NotFound.into()));
         }
         Ok(())
+    }
+
+    /// Returns the log end offset, and up to `count` of the newest epochs that have records, in ascending order. An
+    /// election compares replicas by these. Non-blocking.
+    ///
+    /// # Errors
+    /// `LogOffline`, `LogClosed`.
+    pub fn log_tail(&self, count: usize) -> Result<(i64, Vec<EpochEntry>)> {
+        let state = lock(&self.state);
+        self.check_online(&state)?;
+        let end_offset = state.log.next_offset;
+        // A leader records its epoch before it appends anything.
+        let epochs = state.log.epochs.entries();
+        let with_records = &epochs[..epochs.partition_point(|entry| entry.start_offset < end_offset)];
+        let newest = &with_records[with_records.len().saturating_sub(count)..];
+        Ok((end_offset, newest.to_vec()))
     }
 
     /// Returns the end offset of a leader epoch (KIP-320), or (-1, -1) if it is unknown. Non-blocking.

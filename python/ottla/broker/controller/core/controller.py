@@ -72,6 +72,7 @@ from ottla.broker.controller.core.token_control import ExpireTokensRequest, Toke
 from ottla.broker.metadata.core.delta import MetadataDelta
 from ottla.broker.metadata.core.holdings import HoldingsRequest
 from ottla.broker.metadata.core.image import BrokerRegistration, MetadataImage
+from ottla.broker.metadata.core.log_reports import LogReportsRequest
 from ottla.broker.metadata.core.loss_points import LossPointsRequest
 from ottla.broker.metadata.core.records import (
     BrokerRegistrationChangeRecord,
@@ -128,6 +129,7 @@ class Controller:
         """Apply records. If this raises `InconsistentMetadata`, the controller must be discarded."""
         for record in records:
             self.replication.before_replay(record)
+            self.partitions.log_reports.before_replay(record)
             self.metadata.replay(record)
 
     def handle(self, request: Any, *, now_ms: int, next_offset: int) -> ControllerResult[Any]:
@@ -377,6 +379,7 @@ _HANDLERS: Final[Mapping[type, _Serve]] = {
     AlterMirrorStateRequest: lambda c, r, _now, _next: c.mirrors.alter(r),
     PromoteMirrorTopicsRequest: lambda c, r, _now, _next: c.mirrors.promote(r),
     LossPointsRequest: lambda c, r, _now, _next: record_losses(c.metadata, r),
+    LogReportsRequest: lambda c, r, _now, _next: c.partitions.on_log_reports(r),
     HoldingsRequest: lambda c, r, _now, _next: c.tiering.report(r),
     TokenRequest: lambda c, r, _now, _next: c.tokens.handle(r),
     ExpireTokensRequest: lambda c, r, _now, _next: c.tokens.expire(r),

@@ -17,6 +17,7 @@ from ottla.broker.controller.core.result import ControllerResult
 from ottla.broker.metadata.core.delta import MetadataDelta
 from ottla.broker.metadata.core.image import PartitionRegistration
 from ottla.broker.metadata.core.records import (
+    DIRECTORY_CORRUPT,
     DIRECTORY_FULL,
     DIRECTORY_LOST,
     DIRECTORY_MIGRATING,
@@ -36,7 +37,7 @@ class DirectoryControl:
         self._cluster = cluster
 
     def on_broker_registered(self, broker_id: int, log_dirs: Collection[uuid.UUID | None]) -> list[MetadataRecord]:
-        """Mark a broker's unassigned and full replicas as lost if it registers without one of its directories.
+        """Mark a broker's unassigned, full and corrupt replicas as lost if it registers without one of its directories.
 
         Those replicas may have been in the missing directory. See KIP-858 and Kafka's DirectoryId.LOST.
 
@@ -51,7 +52,7 @@ class DirectoryControl:
             for topic in self._metadata.topics.values()
             for index, partition in topic.partitions.items()
             if broker_id in partition.replicas
-            and partition.directory_of(broker_id) in (DIRECTORY_UNASSIGNED, DIRECTORY_FULL)
+            and partition.directory_of(broker_id) in (DIRECTORY_UNASSIGNED, DIRECTORY_FULL, DIRECTORY_CORRUPT)
         ]
 
     def change_of_directories(

@@ -11,6 +11,8 @@ for it. Candidates are tried in the order of Kafka's PartitionChangeBuilder.
 
 Replicas with a full disk leave the ISR only if enough others remain to acknowledge writes. Otherwise they stay, because
 they still serve reads, and internal topics can still use their reserved space.
+
+A corrupt replica leaves the ISR if a sound one remains, and only a comparison of logs elects it (`log_election`).
 """
 
 from __future__ import annotations
@@ -24,7 +26,13 @@ from msgspec import Struct
 
 from ottla.broker.controller.core.diskless import move_diskless
 from ottla.broker.metadata.core.image import PartitionRegistration
-from ottla.broker.metadata.core.records import DIRECTORY_FULL, NO_LEADER, NO_LEADER_CHANGE, PartitionChangeRecord
+from ottla.broker.metadata.core.records import (
+    DIRECTORY_CORRUPT,
+    DIRECTORY_FULL,
+    NO_LEADER,
+    NO_LEADER_CHANGE,
+    PartitionChangeRecord,
+)
 
 V = TypeVar("V")
 
@@ -40,7 +48,7 @@ class Election(Enum):
     PREFERRED = 0
     """The first replica becomes the leader if it is in sync and live, even if there is a leader."""
     UNCLEAN = 1
-    """Like ONLINE, but falls back to any live replica if no live replica has all acknowledged records."""
+    """Like ONLINE, but falls back to the most complete live replica if none has all acknowledged records."""
     ONLINE = 2
     """Keeps a leader that is in sync and live; otherwise elects the first such replica."""
 
@@ -73,6 +81,10 @@ class Target(Struct, frozen=True, kw_only=True):
     leader_recovery_state: int | None = None
     crashed: int | None = None
     """A replica that may have lost its log tail and so is no longer eligible."""
+    corrupt: int | None = None
+    """A replica that has just found corruption, and so stops leading."""
+    winner: int | None = None
+    """The result of comparing the replicas' logs. It is elected if no sound replica is eligible."""
     bumps_epoch: bool = False
     """Whether to bump the leader epoch even if the leader stays the same, because it has restarted."""
 
@@ -114,13 +126,17 @@ def change_partition(
         writable = tuple(replica for replica in isr if partition.directory_of(replica) != DIRECTORY_FULL)
         if sum(map(context.can_lead, writable)) >= max(context.min_isr, 1):
             isr = writable
+    if DIRECTORY_CORRUPT in partition.directories:
+        sound = tuple(replica for replica in isr if not partition.is_corrupt(replica))
+        if any(map(context.can_lead, sound)):
+            isr = sound
 
     eligible: tuple[int, ...] = ()
     if context.has_elr and len(isr) < context.min_isr:
         had_all = dict.fromkeys((*partition.eligible_leader_replicas, *partition.isr))
         eligible = tuple(r for r in had_all if r in replicas and r not in isr and r != target.crashed)
 
-    leader, is_clean = _elect(partition, replicas, isr, eligible, context, election)
+    leader, is_clean = _elect(partition, replicas, isr or eligible, target, context, election)
     recovery = partition.leader_recovery_state if target.leader_recovery_state is None else target.leader_recovery_state
     if not is_clean:
         isr, eligible, recovery = (leader,), (), RECOVERING
@@ -172,27 +188,28 @@ def change_partition(
 def _elect(
     partition: PartitionRegistration,
     replicas: tuple[int, ...],
-    isr: tuple[int, ...],
-    eligible: tuple[int, ...],
+    have_all: tuple[int, ...],
+    target: Target,
     context: ChangeContext,
     election: Election,
 ) -> tuple[int, bool]:
     """Return (leader or NO_LEADER, whether it has all acknowledged records)."""
-    have_all = isr or eligible
     candidates = (partition.leader, *replicas)
     if election is Election.PREFERRED:
         candidates = (replicas[0], *candidates)
-    for replica in candidates:
-        if replica in have_all and context.can_lead(replica):
+    live_eligible = [replica for replica in candidates if replica in have_all and context.can_lead(replica)]
+    for replica in live_eligible:
+        if not partition.is_corrupt(replica):
             return replica, True
-    if context.has_elr and not have_all and len(partition.last_known_elr) == 1:
-        # All replicas crashed. Elect the last leader: it had the most records, so waiting for another replica could
-        # only lose more data.
-        last = partition.last_known_elr[0]
-        if last in replicas and context.can_lead(last):
-            return last, False
-    if election is Election.UNCLEAN:
-        for replica in replicas:
-            if context.can_lead(replica):
-                return replica, False
+    if target.winner is not None:
+        return target.winner, target.winner in have_all
+    if partition.leader in live_eligible and partition.leader != target.corrupt:
+        return partition.leader, True  # it was elected with its corruption, as the last resort
+    if live_eligible:
+        return NO_LEADER, True  # they are corrupt, and lead only if their repair fails
+    # With a single candidate, there are no logs to compare.
+    live = [replica for replica in replicas if context.can_lead(replica)]
+    may_lose_records = election is Election.UNCLEAN or (len(replicas) == 1 and replicas == partition.last_known_elr)
+    if may_lose_records and len(live) == 1 and not partition.is_corrupt(live[0]):
+        return live[0], False
     return NO_LEADER, True

@@ -21,13 +21,16 @@ from ottla.broker.config import TOPIC_KEYS, topic_setting
 from ottla.broker.config.bucket import is_diskless
 from ottla.broker.controller.core.cluster_control import ClusterControl
 from ottla.broker.controller.core.configuration_control import ConfigurationControl
+from ottla.broker.controller.core.log_election import LogElection, LogReports
 from ottla.broker.controller.core.partition_change import ChangeContext, Election, Target, change_partition, without
 from ottla.broker.controller.core.partition_loss import has_online_log, restart_empty
 from ottla.broker.controller.core.result import ControllerResult, Rejected
 from ottla.broker.metadata.core.delta import MetadataDelta
 from ottla.broker.metadata.core.features import ELR_VERSION_FEATURE
 from ottla.broker.metadata.core.image import BrokerRegistration, PartitionRegistration, TopicImage
+from ottla.broker.metadata.core.log_reports import LogReportsRequest, LogReportsResponse
 from ottla.broker.metadata.core.records import (
+    DIRECTORY_CORRUPT,
     DIRECTORY_FAILED,
     DIRECTORY_FULL,
     DIRECTORY_LOST,
@@ -61,6 +64,7 @@ class PartitionControl:
         self._metadata = metadata
         self._cluster = cluster
         self._configuration = configuration
+        self.log_reports: Final = LogReports()
 
     def change_context(self, topic: TopicImage, partition: PartitionRegistration) -> ChangeContext:
         """Return the cluster state that a change of this partition depends on."""
@@ -205,7 +209,7 @@ class PartitionControl:
         return self._changes(target_of, leaving=broker_id)
 
     def on_replica_assigned(self, broker_id: int, assignment: PartitionChangeRecord) -> PartitionChangeRecord | None:
-        """Handle a broker's report that a replica's log has failed, has lost records, is full, or has recovered.
+        """Handle a broker's report that a replica's log is failed, lost, corrupt or full, or has recovered.
 
         A replica that has failed without known data loss may stay in the ELR, because its broker reports any loss
         before it brings the log online again.
@@ -217,13 +221,52 @@ class PartitionControl:
         if (directory := after.directory_of(broker_id)) in _OFFLINE and has_others:
             crashed = broker_id if directory == DIRECTORY_LOST else None
             target = Target(isr=without(after.isr, (broker_id,)), crashed=crashed)
-        elif DIRECTORY_FULL in after.directories or (
-            before.directory_of(broker_id) in _OFFLINE and after.leader == NO_LEADER
-        ):
+        elif directory == DIRECTORY_CORRUPT and has_others:
+            target = Target(isr=without(after.isr, (broker_id,)), corrupt=broker_id)
+        elif DIRECTORY_FULL in after.directories or DIRECTORY_CORRUPT in after.directories:
+            target = Target()  # this replica may now replace a full or corrupt one
+        elif before.directory_of(broker_id) in (*_OFFLINE, DIRECTORY_CORRUPT) and after.leader == NO_LEADER:
             target = Target()
         else:
             return None
         return change_partition(topic.topic_id, index, after, self.change_context(topic, after), target)
+
+    def on_log_reports(self, request: LogReportsRequest) -> ControllerResult[LogReportsResponse]:
+        """Note a broker's logs of leaderless partitions, and hold the elections that were waiting for them."""
+        try:
+            broker = self._cluster.check_broker_epoch(request.broker_id, request.broker_epoch)
+        except KafkaError as rejected:
+            return ControllerResult(response=LogReportsResponse(error_code=rejected.code))
+        live = self._live_brokers()
+        changes: dict[tuple[uuid.UUID, int], PartitionChangeRecord] = {}
+        for report in request.reports:
+            topic, index = self._metadata.topics.get(report.topic_id), report.partition
+            partition = None if topic is None else topic.partitions.get(index)
+            if topic is None or partition is None or partition.leader != NO_LEADER:
+                continue
+            self.log_reports.add(broker, report)
+            rules = self._rules(topic)
+            if rules.is_diskless:
+                continue
+            winner = self._log_election(topic, index, rules.election, live).winner()
+            if winner == NO_LEADER:
+                continue
+            context = self._change_context(partition, rules, live)
+            change = change_partition(topic.topic_id, index, partition, context, Target(winner=winner))
+            if change is not None:
+                changes[topic.topic_id, index] = change
+        return ControllerResult(response=LogReportsResponse(), records=list(changes.values()))
+
+    def _log_election(
+        self, topic: TopicImage, index: int, election: Election, live: Mapping[int, BrokerRegistration]
+    ) -> LogElection:
+        partition = topic.partitions[index]
+        return LogElection(
+            partition=partition,
+            brokers=self._metadata.brokers,
+            reports=self.log_reports.current((topic.topic_id, index), partition, live),
+            is_unclean=election is Election.UNCLEAN,
+        )
 
     def leads_any(self, broker_id: int) -> bool:
         return any(partition.leader == broker_id for _, _, partition in self._partitions())
@@ -300,6 +343,9 @@ class PartitionControl:
             raise Rejected(ErrorCode.ELECTION_NOT_NEEDED, f"{name}-{index} does not need an election.")
         context = self.change_context(topic, partition)
         change = change_partition(topic.topic_id, index, partition, context, Target(), election=election)
+        if election is Election.UNCLEAN and (change is None or change.leader < 0):
+            target = Target(winner=self._most_complete_live_replica(topic, index, live))
+            change = change_partition(topic.topic_id, index, partition, context, target)
         wanted = partition.preferred_leader if election is Election.PREFERRED else None
         if change is None or change.leader < 0 or (wanted is not None and change.leader != wanted):
             code = (
@@ -309,6 +355,21 @@ class PartitionControl:
             )
             raise Rejected(code, f"No replica of {name}-{index} that could take over is live.")
         return change
+
+    def _most_complete_live_replica(self, topic: TopicImage, index: int, live: Mapping[int, BrokerRegistration]) -> int:
+        """Return the winner of a requested unclean election.
+
+        Raises:
+            Rejected: REPLICA_NOT_AVAILABLE if a report or a repair is in progress, and ELIGIBLE_LEADERS_NOT_AVAILABLE
+                if no log is open.
+        """
+        election = self._log_election(topic, index, Election.UNCLEAN, live)
+        if (winner := election.winner()) != NO_LEADER:
+            return winner
+        if election.is_pending():
+            text = f"The replicas of {topic.name}-{index} are still being compared or repaired. Try again."
+            raise Rejected(ErrorCode.REPLICA_NOT_AVAILABLE, text)
+        raise Rejected(ErrorCode.ELIGIBLE_LEADERS_NOT_AVAILABLE, f"No live replica can open {topic.name}-{index}.")
 
 
 def _needs_no_election(partition: PartitionRegistration, election: Election) -> bool:

@@ -19,6 +19,7 @@ from msgspec.structs import replace
 from ottla.broker.metadata.core.held_records import KeyedRecord
 from ottla.broker.metadata.core.records import (
     DIRECTORIES_UNWRITABLE,
+    DIRECTORY_CORRUPT,
     DIRECTORY_FAILED,
     DIRECTORY_FULL,
     DIRECTORY_LOST,
@@ -103,15 +104,22 @@ class PartitionRegistration(Struct, frozen=True, kw_only=True, gc=False, cache_h
                 return directory or DIRECTORY_MIGRATING
         return DIRECTORY_UNASSIGNED
 
+    def is_corrupt(self, broker_id: int) -> bool:
+        """Return whether a broker has reported that its replica is corrupt. A sole replica never does."""
+        return self.directory_of(broker_id) == DIRECTORY_CORRUPT
+
     def directories_allow(self, isr: Iterable[int], *, topic: str, min_isr: int) -> bool:
         """Return whether the log directories of the replicas that `isr` adds let them join the ISR.
 
         A failed log may recover shorter than the leader believes, and a full one cannot append. Internal topics (`__*`)
         can still append to the reserved space, so their full replicas may join an ISR that is smaller than `min_isr`.
+        A corrupt replica may join only a leader that is corrupt too, which otherwise could never acknowledge a write.
         """
         barred = set(DIRECTORIES_UNWRITABLE)
         if topic.startswith("__") and len(self.isr) < min_isr:
             barred.remove(DIRECTORY_FULL)
+        if self.is_corrupt(self.leader):
+            barred.remove(DIRECTORY_CORRUPT)
         return not any(replica not in self.isr and self.directory_of(replica) in barred for replica in isr)
 
     @classmethod
@@ -220,8 +228,8 @@ class BrokerRegistration(Struct, frozen=True, kw_only=True):
         return next((e for e in self.end_points if e.name == listener_name), next(iter(self.end_points), None))
 
     def has_directory(self, directory: uuid.UUID) -> bool:
-        """Return whether a log directory is online. An unassigned, migrating or full directory counts as online."""
-        if directory in (DIRECTORY_UNASSIGNED, DIRECTORY_MIGRATING, DIRECTORY_FULL):
+        """Return whether a log directory is online. Of the reserved ids, only those of failed and lost logs are not."""
+        if directory in (DIRECTORY_UNASSIGNED, DIRECTORY_MIGRATING, DIRECTORY_FULL, DIRECTORY_CORRUPT):
             return True
         return directory not in (DIRECTORY_FAILED, DIRECTORY_LOST) and (not self.log_dirs or directory in self.log_dirs)
 

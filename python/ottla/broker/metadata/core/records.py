@@ -51,7 +51,9 @@ DIRECTORY_FAILED: Final = uuid.UUID(int=3)
 """An Ottla extension in Kafka's reserved range: the replica's log is offline, but not known to have lost records."""
 DIRECTORY_FULL: Final = uuid.UUID(int=4)
 """Another extension: the replica cannot take writes, because its disk is full or its log could not be created."""
-DIRECTORIES_UNWRITABLE: Final = (DIRECTORY_LOST, DIRECTORY_FAILED, DIRECTORY_FULL)
+DIRECTORY_CORRUPT: Final = uuid.UUID(int=5)
+"""Another extension: the replica's log is online, but some of its records are corrupt or missing."""
+DIRECTORIES_UNWRITABLE: Final = (DIRECTORY_LOST, DIRECTORY_FAILED, DIRECTORY_FULL, DIRECTORY_CORRUPT)
 """A replica with one of these may not join the ISR, except as `PartitionRegistration.directories_allow` says."""
 
 
