@@ -10,7 +10,7 @@ from __future__ import annotations
 import contextlib
 import socket
 import uuid
-from collections.abc import AsyncIterator, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
@@ -19,7 +19,7 @@ import trio
 from msgspec import Struct
 
 from ottla._common.topics import METADATA_PARTITION
-from ottla._native import DataPlane
+from ottla._native import DataPlane, QuorumCorruptError
 from ottla.broker.batching import RequestBatch
 from ottla.broker.clock import wall_ms
 from ottla.broker.config import BrokerConfig, check_broker_config
@@ -422,6 +422,8 @@ class Server:
         self._stop = trio.Event()
         self._stopped = trio.Event()
         self._health = Health(self.config)
+        self._discard_metadata_log: Callable[[], Awaitable[bool]] | None = None
+        """Set while a controller starts that has other controllers to copy from."""
 
     def stop(self) -> None:
         """Request a clean shutdown, after which `run` returns. Call this from the event loop's thread."""
@@ -437,17 +439,36 @@ class Server:
             OSError: An address or a directory cannot be used.
             InvalidConfig, InvalidEndpoint: A setting is invalid.
             InvalidDataDirectory, KafkaError: A data directory is corrupt, in use, or belongs to another node.
-            QuorumCorruptError: The metadata log is corrupt.
+            QuorumCorruptError: The metadata log is corrupt, and no quorum of other voters has a copy.
         """
-        with contextlib.ExitStack() as resources:
-            async with trio.open_nursery() as quorum:
-                await self._run(quorum, resources, task_status)
-                quorum.cancel_scope.cancel()
+        try:
+            await self._run_with_quorum(task_status)
+        except Exception as error:
+            if not await self._repair_metadata_log(unwrap_error(error)):
+                raise
+            await self._run_with_quorum(task_status)
         if left := not_closed():
             log.error("stopped", not_closed=", ".join(left))
         else:
             log.info("stopped")
         self._stopped.set()
+
+    async def _run_with_quorum(self, task_status: trio.TaskStatus[Ready]) -> None:
+        with contextlib.ExitStack() as resources:
+            async with trio.open_nursery() as quorum:
+                await self._run(quorum, resources, task_status)
+                quorum.cancel_scope.cancel()
+
+    async def _repair_metadata_log(self, error: BaseException) -> bool:
+        """Return whether startup failed for a corrupt metadata log, and the log can now be copied from the quorum."""
+        if self._discard_metadata_log is None:
+            return False
+        from ottla.broker.controller.voter_repair import MetadataLogMissing
+
+        if not isinstance(error, QuorumCorruptError | MetadataLogMissing):
+            return False
+        log.error("metadata_log_corrupt", reason=str(error), remedy="waiting for the other voters, to copy their log")
+        return await self._discard_metadata_log()
 
     async def _run(
         self, quorum: trio.Nursery, resources: contextlib.ExitStack, task_status: trio.TaskStatus[Ready]
@@ -548,7 +569,8 @@ class Server:
     ) -> tuple[ClusterNode, DataDirs]:
         """Join the quorum, and open the log directories once the cluster id is known."""
         # Imported here to keep the startup of a single broker short.
-        from ottla.broker.controller.cluster_node import ClusterNode
+        from ottla.broker.controller.cluster_node import ClusterNode, discard_metadata_log
+        from ottla.broker.controller.voter_repair import VoterRepair
         from ottla.broker.security.cluster_security import ClusterSecurity
 
         wanted_id = self.config.text("ottla.cluster.id") or None
@@ -557,6 +579,9 @@ class Server:
             await takeover.check_kafka_stopped(self.config, member)
         lock = resources.enter_context(await in_thread(partial(lock_directory, metadata_dir)))
         listening = {e.name: resources.enter_context(open_listener(e)) for e in member.listeners(self.config)}
+        repair = VoterRepair(Path(metadata_dir), member.node_id)
+        if member.is_controller and set(member.voters) != {member.node_id}:
+            self._discard_metadata_log = partial(discard_metadata_log, member, self.config, metadata_dir, cluster_id)
         node = ClusterNode(
             member,
             config=self.config,
@@ -564,6 +589,7 @@ class Server:
             cluster_id=cluster_id or wanted_id,
             directory_id=await in_thread(partial(metadata_directory_id, metadata_dir)),
             security=await in_thread(partial(ClusterSecurity, self.config, member, listening, self._metrics)),
+            unfinished_repair=repair if await in_thread(repair.is_rejoining) else None,
         )
         if takeover is not None:
             await in_thread(takeover.run)
@@ -605,6 +631,7 @@ class Server:
         self, dirs: DataDirs, listeners: Mapping[str, Endpoint], http: Endpoint | None, status: trio.TaskStatus[Ready]
     ) -> None:
         """Report that the node has started, and return when it must stop."""
+        self._discard_metadata_log = None
         status.started(Ready(node_id=dirs.node_id, cluster_id=dirs.cluster_id, listeners=listeners, http=http))
         await self._stop.wait()
         self._health.on_stopping()

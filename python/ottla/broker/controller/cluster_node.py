@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Any, Final
 import trio
 from msgspec.structs import replace
 
+from ottla._common.topics import METADATA_PARTITION
 from ottla._native import QuorumNotLeaderError
 from ottla._protocol.messages.broker_heartbeat import BrokerHeartbeatRequest
 from ottla._protocol.messages.create_mirror_topics import CreateMirrorTopicsRequest
@@ -49,12 +50,14 @@ from ottla.broker.controller.service import ControllerService
 from ottla.broker.controller.single_node import quorum_settings
 from ottla.broker.controller.tail import MetadataTail
 from ottla.broker.controller.topic_defaults import seed_min_isr, with_defaults
+from ottla.broker.controller.voter_repair import MetadataLogMissing, VoterRepair
 from ottla.broker.metadata.core.features import supported_feature_ranges
 from ottla.broker.metadata.core.image import MetadataImage
 from ottla.broker.metadata.core.records import MetadataRecord, NoOpRecord
 from ottla.broker.metadata.last_registration import LastRegistration
 from ottla.broker.metadata.metrics import controller_families, image_families, replication_families
 from ottla.broker.metadata.runtime import MetadataPublisher
+from ottla.broker.network.metrics import Metrics
 from ottla.broker.observability.event_log import EventLog
 from ottla.broker.observability.metrics import Family
 from ottla.broker.rpc.connection import ConnectionLost
@@ -64,8 +67,9 @@ from ottla.broker.rpc.values import decode_value, encode_value
 from ottla.broker.security.cluster_security import ClusterSecurity
 from ottla.broker.security.listener_security import inter_broker_security
 from ottla.broker.security.node_credentials import NodeCredentials
-from ottla.broker.storage.data_dirs import InvalidDataDirectory, kafka_uuid
+from ottla.broker.storage.data_dirs import InvalidDataDirectory, kafka_uuid, lock_directory, metadata_directory_id
 from ottla.broker.tasks import start_unless_stopped
+from ottla.broker.threads import in_thread
 from ottla.errors import ErrorCode, KafkaError
 
 if TYPE_CHECKING:
@@ -146,6 +150,7 @@ class ClusterNode:
         cluster_id: str | None,
         directory_id: uuid.UUID,
         security: ClusterSecurity,
+        unfinished_repair: VoterRepair | None = None,
     ) -> None:
         """Create the node.
 
@@ -154,7 +159,9 @@ class ClusterNode:
             cluster_id: The id stored in the log directories or else configured, or None if there is neither.
             directory_id: The id of the directory that holds the metadata log.
             security: The node's credentials and, on a controller, its listeners.
+            unfinished_repair: Given if this controller has discarded its log, and must become a voter again.
         """
+        self._unfinished_repair = unfinished_repair
         self._membership = membership
         self._security = security
         self._known_cluster_id = cluster_id
@@ -204,9 +211,13 @@ class ClusterNode:
         self._link = ControllerLink(self._peers, self._leader, node_id=membership.node_id, runtime=self._runtime)
 
     def _make_runtime(self, config: BrokerConfig, metadata_log: str) -> ControllerRuntime:
+        voters = set(self._membership.voters)
+        if self._unfinished_repair is not None:
+            # The configured voters apply to an empty log. Several such nodes could otherwise form a new cluster.
+            voters.discard(self._membership.node_id)
         settings = replace(
             quorum_settings(config, metadata_log, self._membership.node_id),
-            voters=sorted(self._membership.voters),
+            voters=sorted(voters),
             directory_id=self._directory_id,
             endpoints=self._membership.endpoints,
             tick_ms=TICK_MS,
@@ -249,6 +260,9 @@ class ClusterNode:
                 await self._nursery.start(self._service.run)
                 self._nursery.start_soon(self._load_acls, self._runtime)
                 self._nursery.start_soon(self._seek_leader, -1, STARTING_PAUSE_S)
+                if self._unfinished_repair is not None:
+                    own = self._runtime.voters.controllers()[self._membership.node_id]
+                    self._nursery.start_soon(self._unfinished_repair.rejoin, own, self.handle)
             self.on_voters()
             self._nursery.start_soon(self._check_cluster_id)
             task_status.started()
@@ -494,8 +508,12 @@ class ClusterNode:
         own_id = self._membership.node_id
         recorded = next((voter.directory_id for voter in welcome.voters if voter.node_id == own_id), None)
         is_current = welcome.leader_id == welcome.node_id  # a follower's voter set may be out of date
+        if self._unfinished_repair is not None and not is_current:
+            return
         if recorded is not None and (not has_log or (is_current and recorded != self._directory_id)):
-            raise InvalidDataDirectory(
+            # Another directory may mean that the disk is not mounted, and only an operator can tell.
+            error = MetadataLogMissing if recorded == self._directory_id else InvalidDataDirectory
+            raise error(
                 f"voter {own_id} had its metadata log in directory {kafka_uuid(recorded)}, and that log is not here. "
                 f"Mount its disk. If the disk is lost, run `ottla cluster remove-controller {own_id}`, start this node "
                 f"again, and run `ottla cluster add-controller {own_id}`."
@@ -549,6 +567,27 @@ class ClusterNode:
         if self._service is not None:
             self._service.on_active()
         self.on_voters()
+
+
+async def discard_metadata_log(
+    member: Membership, config: BrokerConfig, metadata_dir: str, cluster_id: str | None
+) -> bool:
+    """Reach the quorum without opening the local log, and run `VoterRepair.discard_log`."""
+    outsider = replace(member, is_broker=False, listener=None, endpoints=())
+    with await in_thread(partial(lock_directory, metadata_dir)):
+        node = ClusterNode(
+            outsider,
+            config=config,
+            metadata_log=str(Path(metadata_dir) / METADATA_PARTITION),
+            cluster_id=cluster_id,
+            directory_id=await in_thread(partial(metadata_directory_id, metadata_dir)),
+            security=await in_thread(partial(ClusterSecurity, config, outsider, {}, Metrics())),
+        )
+        async with trio.open_nursery() as nursery:
+            await nursery.start(node.run)
+            is_discarded = await VoterRepair(Path(metadata_dir), member.node_id).discard_log(node.handle)
+            nursery.cancel_scope.cancel()
+    return is_discarded
 
 
 async def _run_peer(peer: Peer, scope: trio.CancelScope) -> None:
