@@ -24,7 +24,7 @@ SEGMENT = f"{0:020}.log"
 def cluster(tmp_path: Path) -> Iterator[LocalCluster]:
     with LocalCluster(tmp_path, brokers=3, settings=PATIENT) as cluster:
         wait_formed(cluster)
-        create(cluster.nodes[1], "before", (1, 2, 3), VALUES)
+        create(cluster.nodes[1], "t", (1, 2, 3), VALUES)
         yield cluster
 
 
@@ -51,12 +51,11 @@ def test_the_voter_is_repaired_and_keeps_the_quorum_alive(cluster: LocalCluster,
 
     repaired.start()
     wait_until(lambda: "metadata_log_repaired" in repaired.output_path.read_text(), repaired.output_path.read_text)
-    wait_in_sync(other, "before", (1, 2, 3))
-    wait_values(repaired, "before", VALUES)
+    wait_in_sync(other, "t", (1, 2, 3))
+    wait_values(repaired, "t", VALUES)
 
     cluster.nodes[1].kill()
-    create(other, "after", (2, 3), VALUES)
-    wait_values(repaired, "after", VALUES)
+    wait_in_sync(other, "t", (2, 3))  # only a quorum can change the ISR
 
 
 @pytest.mark.soak
