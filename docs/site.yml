@@ -56,6 +56,7 @@ nav:
           - Monitoring: monitoring.md
           - Console: console.md
           - Sizing: sizing.md
+          - Repair of damaged replicas: repair.md
           - Backup and restore: backup.md
           - Object storage: object-storage.md
           - Rebalancing: rebalancing.md

@@ -134,8 +134,8 @@ def page() -> str:
         "COORDINATOR_NOT_AVAILABLE while it creates the topic.",
         "A request that names the same resource more than four times, to describe it or fetch its offset, is "
         "rejected; [operations.md](operations.md) lists such limits.",
-        "ApiVersions also lists five APIs that Kafka lacks, with the keys 18000 to 18004. Only `ottla migrate` and "
-        "Ottla's tools [use them](decisions/mirroring.md).",
+        "ApiVersions also lists six APIs that Kafka lacks. Only `ottla migrate` and Ottla's tools use "
+        "[the keys 18000 to 18004](decisions/mirroring.md), and only brokers use [18010](decisions/repair.md).",
         "Four things differ in a cluster. When no replica is eligible, the most complete log is elected, and not the "
         "last leader. Tombstones and transaction markers outlive `delete.retention.ms` until "
         "every replica has compacted past them. A replica on a full disk leaves the ISR while its broker keeps "

@@ -21,7 +21,7 @@ def condition(kind: ConditionKind, index: int = 0) -> StorageCondition:
     )
 
 
-@pytest.mark.parametrize("kind", ConditionKind)
+@pytest.mark.parametrize("kind", [kind for kind in ConditionKind if kind is not ConditionKind.TRUNCATED])
 def test_why_cluster_names_the_offsets_of_every_kind_of_condition(kind: ConditionKind) -> None:
     (found,) = of_cluster(ClusterSnapshot("host:1", storage={2: [condition(kind)]}), NOW_MS)
     assert "orders-0" in found.what

@@ -16,6 +16,8 @@ class ConditionKind(StrEnum):
     """The offsets were copied from another replica."""
     SET_ASIDE = "set_aside"
     """The replica removed records below its high watermark from its log, and keeps them in `path`."""
+    TRUNCATED = "truncated"
+    """Like `SET_ASIDE`, for records that the replica did not know to be committed. Any failover can cause that."""
     LOST = "lost"
     """A power failure took records that had not been synced."""
     POSSIBLY_LOST = "possibly_lost"

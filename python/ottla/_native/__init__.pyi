@@ -17,6 +17,7 @@ from ottla._native._producing import *
 from ottla._native._quorum import *
 from ottla._native._records import *
 from ottla._native._remote import *
+from ottla._native._repair import *
 from ottla._native._replication import *
 from ottla._native._simulation import *
 from ottla._native._streams import *
@@ -364,6 +365,9 @@ class DataPlane(ReplicatedPlane):
 
     def warnings(self) -> list[str]:
         """Return new failures that did not affect clients, such as a failed checkpoint write. Non-blocking."""
+
+    def take_rejected_fetches(self) -> list[tuple[str, int, int]]:
+        """Return (topic, partition, offset) for each follower that has fetched a corrupt batch since the last call."""
 
     def recovering(self) -> list[tuple[str, int, int, int]]:
         """Return (topic, partition, bytes scanned, bytes to scan) for each log in recovery. Non-blocking."""

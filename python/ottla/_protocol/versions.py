@@ -103,6 +103,7 @@ class ApiKey(IntEnum):
     ALTER_MIRROR_STATE = 18_002
     PROMOTE_MIRROR_TOPICS = 18_003
     DESCRIBE_MIRRORS = 18_004
+    READ_REPLICA = 18_010
 
     # Enum's hash is implemented in Python, and every request does about six lookups by its key.
     __hash__ = int.__hash__

@@ -52,6 +52,7 @@ from ottla.broker.network.metrics import network_families
 from ottla.broker.observability.event_log import EventLog
 from ottla.broker.observability.metrics import Family, Metrics
 from ottla.broker.queues.wiring import Queues
+from ottla.broker.repair.wiring import ReplicaRepair
 from ottla.broker.replication.losses import Losses
 from ottla.broker.replication.settings import configure_replication
 from ottla.broker.replication.wiring import Replication
@@ -197,6 +198,7 @@ class BrokerServer:
             disk_threads=disk_threads,
             on_not_opened=self._storage.assignments.on_not_opened,
         )
+        self._repair = ReplicaRepair(handlers, plane, publisher, peers, self._storage)
         self._remote: Remote | None = None
         if config.text(URL):
             from ottla.broker.remote import wiring
@@ -266,6 +268,7 @@ class BrokerServer:
         self._storage.unsynced.on_published(published)
         self._losses.on_published(published)
         self._replication.log_reporter.on_published(published)
+        self._repair.repairs.on_published(published)
         if self._remote is not None:
             self._remote.runtime.on_published(published)
         self._groups.coordinator.on_published(published)
@@ -327,6 +330,7 @@ class BrokerServer:
         # The following services need the broker epoch.
         await self._metadata.start(services, disconnect_clients=self.disconnect_clients)
         self._replication.start(services)
+        self._repair.start(services)
         services.start_soon(self._storage.assignments.run)
         services.start_soon(self._storage.moves.run)
         services.start_soon(self._losses.run)
@@ -382,6 +386,7 @@ class BrokerServer:
             *log_dir_families(self._plane, self._dirs),
             *stray_families(self._storage.strays),
             *self._storage.report.families(wall_ms()),
+            *self._repair.families(),
             *log_families(self._plane),
             *transaction_families(self._plane, self._publisher.broker_config),
             *await self._share.families(),

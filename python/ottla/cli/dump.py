@@ -79,7 +79,9 @@ def rows(path: Path, *, records: bool) -> Iterator[Row]:
 
 
 def _segment(path: Path, *, records: bool) -> Iterator[Row]:
-    decode = _record_decoder(path.parent.name)
+    # A file of set-aside records is outside its partition's directory, and has that name at the end of its own.
+    is_set_aside = path.name.startswith("set-aside.")
+    decode = _record_decoder(path.stem.split(".", 4)[-1] if is_set_aside else path.parent.name)
     for item in walk(path):
         if not isinstance(item, BatchAt):
             yield {"position": item.position, "corruption": item.reason, "next_position": item.next_position}

@@ -155,11 +155,12 @@ def topic(
 ) -> None:
     """Explain why partitions are offline or under-replicated, and why a last stable offset does not advance.
 
-    The exit status is 1 if there is no controller, or a partition is offline.
+    The exit status is 1 if there is no controller, or a partition is offline or has damaged records without a copy.
 
     Example: ottla why topic payments:0
     """
     from ottla.console.health import of_topic
+    from ottla.console.storage_health import lacks_copy
 
     topic_name, colon, index = name.partition(":")
     snapshot = _watch(bootstrap_server, sample, topic=topic_name)
@@ -168,7 +169,8 @@ def topic(
     found = of_topic(snapshot, topic_name, snapshot.seen_ms, index=int(index) if colon else None)
     _print(found, as_json=as_json, otherwise=f"Found nothing wrong with the replicas and transactions of {name}.")
     views = [view for i, view in snapshot.topics[topic_name].view.partitions.items() if index in ("", str(i))]
-    if snapshot.no_controller or not all(snapshot.is_up(view.leader_id) for view in views):
+    is_offline = not all(snapshot.is_up(view.leader_id) for view in views)
+    if snapshot.no_controller or is_offline or lacks_copy(snapshot, topic_name, int(index) if colon else None):
         raise typer.Exit(1)
 
 
@@ -176,11 +178,12 @@ def topic(
 def cluster(bootstrap_server: Bootstrap = BOOTSTRAP_DEFAULT, sample: Sample = None, as_json: AsJson = False) -> None:
     """Explain what is unhealthy in the whole cluster, and why.
 
-    The exit status is 1 if there is no controller, a broker does not respond, or a partition or disk is offline.
+    The exit status is 1 if there is no controller, a broker does not respond, a partition or disk is offline, or
+    damaged records have no intact copy.
 
     Example: ottla why cluster
     """
-    from ottla.console.storage_health import of_scrubs
+    from ottla.console.storage_health import lacks_copy, of_scrubs
 
     snapshot = _watch(bootstrap_server, sample)
     checked = "the parts that could be read" if snapshot.gaps else "brokers, replicas, transactions, queues and groups"
@@ -191,5 +194,6 @@ def cluster(bootstrap_server: Bootstrap = BOOTSTRAP_DEFAULT, sample: Sample = No
     has_failed_disk = any(
         disk.error_code is not ErrorCode.NONE for disks in snapshot.log_dirs.values() for disk in disks
     )
-    if snapshot.no_controller or snapshot.unresponsive or has_failed_disk or not all(map(snapshot.is_up, leaders)):
+    is_offline = has_failed_disk or not all(map(snapshot.is_up, leaders))
+    if snapshot.no_controller or snapshot.unresponsive or is_offline or lacks_copy(snapshot):
         raise typer.Exit(1)

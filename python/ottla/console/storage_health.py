@@ -25,6 +25,7 @@ class _Group:
     broker_id: int
     conditions: Sequence[StorageCondition]
     now_ms: int
+    servers: str
 
     @property
     def places(self) -> str:
@@ -62,9 +63,13 @@ def _corrupt(group: _Group) -> Finding:
     what = f"Broker {group.broker_id} has damaged records without an intact copy: {group.places}"
     remedy = (
         "Start any stopped replica: the repair then continues by itself. Otherwise put the segment back from a backup"
-        " while the broker is stopped, or move the consumers past these offsets. The damaged files are kept."
+        " while the broker is stopped. If the records are lost for good,"
+        " this lets consumers skip those of the first line:"
     )
-    return Finding("bad", what, group.lines, remedy, topic=group.topic)
+    first = group.conditions[0]
+    setting = f"ottla.accept.lost.offsets={first.partition_index}:{first.first_offset}-{first.end_offset - 1}"
+    command = shlex.join(["ottla", "configs", "set", "topic", "-b", group.servers, "--", first.topic, setting])
+    return Finding("bad", what, group.lines, remedy, command, topic=group.topic)
 
 
 def _repairing(group: _Group) -> Finding:
@@ -79,9 +84,18 @@ def _repaired(group: _Group) -> Finding:
 
 def _set_aside(group: _Group) -> Finding:
     what = f"Broker {group.broker_id} has set aside records that consumers may have seen: {group.places}"
-    remedy = "They are no longer in the log. Delete their directory when you no longer need them. On the broker's host:"
-    command = shlex.join(["ottla", "dump", "--records", group.conditions[0].path])
-    return Finding("warning", what, group.lines, remedy, command, topic=group.topic)
+    remedy = "The leader does not have them. Delete the files when you no longer need them. On the broker's host:"
+    return Finding("warning", what, group.lines, remedy, _dump_command(group), topic=group.topic)
+
+
+def _truncated(group: _Group) -> Finding:
+    what = f"Broker {group.broker_id} has set aside records that a new leader did not have: {group.places}"
+    remedy = "Unless the election was unclean, none was acknowledged with acks=all. On the broker's host:"
+    return Finding("note", what, group.lines, remedy, _dump_command(group), topic=group.topic)
+
+
+def _dump_command(group: _Group) -> str:
+    return shlex.join(["ottla", "dump", "--records", *(each.path for each in group.conditions[:LINES_MAX])])
 
 
 def _lost(group: _Group) -> Finding:
@@ -110,6 +124,7 @@ _FINDINGS: Final[Mapping[str, Callable[[_Group], Finding]]] = {
     ConditionKind.REPAIRING: _repairing,
     ConditionKind.REPAIRED: _repaired,
     ConditionKind.SET_ASIDE: _set_aside,
+    ConditionKind.TRUNCATED: _truncated,
     ConditionKind.LOST: _lost,
     ConditionKind.POSSIBLY_LOST: _possibly_lost,
     ConditionKind.UNSYNCED: _unsynced,
@@ -121,10 +136,10 @@ def of_storage(
 ) -> Iterator[Finding]:
     """Yield one finding per broker and kind of condition: for the whole cluster, or for one topic or partition."""
     for broker_id, conditions in snapshot.storage.items():
-        chosen = [each for each in conditions if topic in (None, each.topic) and index in (None, each.partition_index)]
+        chosen = _chosen(conditions, topic, index)
         for kind, describe in _FINDINGS.items():
             if of_kind := [each for each in chosen if each.kind == kind]:
-                yield describe(_Group(broker_id, of_kind, now_ms))
+                yield describe(_Group(broker_id, of_kind, now_ms, snapshot.servers))
 
 
 def corrupt_replicas(snapshot: ClusterSnapshot) -> set[tuple[TopicPartition, int]]:
@@ -135,6 +150,16 @@ def corrupt_replicas(snapshot: ClusterSnapshot) -> set[tuple[TopicPartition, int
         for condition in conditions
         if condition.kind in (ConditionKind.CORRUPT, ConditionKind.REPAIRING)
     }
+
+
+def lacks_copy(snapshot: ClusterSnapshot, topic: str | None = None, index: int | None = None) -> bool:
+    """Return whether a replica has damaged records that it cannot repair, anywhere or in one topic or partition."""
+    chosen = (_chosen(conditions, topic, index) for conditions in snapshot.storage.values())
+    return any(condition.kind == ConditionKind.CORRUPT for conditions in chosen for condition in conditions)
+
+
+def _chosen(conditions: Sequence[StorageCondition], topic: str | None, index: int | None) -> list[StorageCondition]:
+    return [each for each in conditions if topic in (None, each.topic) and index in (None, each.partition_index)]
 
 
 def of_scrubs(snapshot: ClusterSnapshot, now_ms: int) -> Iterator[Finding]:

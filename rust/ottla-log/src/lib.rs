@@ -41,6 +41,7 @@ mod reserve_file;
 pub mod retention;
 pub mod salvage;
 pub mod segment;
+pub mod set_aside;
 pub mod sim_fs;
 mod temp_files;
 pub mod time_index;

@@ -6,8 +6,9 @@
 mod journaling;
 mod moves;
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 
@@ -87,6 +88,10 @@ pub struct LogDir {
     pub recoveries: Recoveries,
     /// The logs in this directory and their checkpoints.
     pub inventory: Arc<Inventory>,
+    /// See `set_aside_changes`.
+    pub(crate) set_aside_changes: AtomicU64,
+    /// For each log that has rejected corrupt batches from its leader, the offset that it had fetched.
+    rejected_fetches: Mutex<BTreeMap<TopicPartition, i64>>,
     /// The settings of the log that was opened last.
     last_config: Mutex<Arc<LogConfig>>,
     threads: Mutex<Vec<JoinHandle<()>>>,
@@ -221,6 +226,8 @@ impl LogDir {
             readers: Readers::new(options.threads),
             recoveries: Recoveries::default(),
             inventory,
+            set_aside_changes: AtomicU64::new(0),
+            rejected_fetches: Mutex::default(),
             last_config: Mutex::default(),
             threads: Mutex::default(),
             has_threads: options.threads,
@@ -366,6 +373,16 @@ impl LogDir {
     /// Queues a warning for `drain_warnings`. Non-blocking.
     pub fn warn(&self, warning: &str) {
         self.queue.warn(warning);
+    }
+
+    /// Records that a follower has fetched corrupt batches from `offset`, for `take_rejected_fetches`. Non-blocking.
+    pub fn on_rejected_fetch(&self, topic_partition: &TopicPartition, offset: i64) {
+        lock(&self.rejected_fetches).insert(topic_partition.clone(), offset);
+    }
+
+    /// Returns the rejected fetches since the last call, so that their leaders can verify their logs. Non-blocking.
+    pub fn take_rejected_fetches(&self) -> BTreeMap<TopicPartition, i64> {
+        std::mem::take(&mut *lock(&self.rejected_fetches))
     }
 
     /// Returns the logs that are being recovered, with their progress. Non-blocking.

@@ -14,7 +14,7 @@ use crate::time_index::TimeEntry;
 use crate::txn_index::AbortedTxnRow;
 use crate::walk::{Reach, Walk};
 
-const COPY_BYTES: usize = 1 << 20;
+pub(crate) const COPY_BYTES: usize = 1 << 20;
 
 /// Returns the base offsets of the segments in a directory, ascending.
 pub(crate) fn base_offsets(files: &Files, dir: &Path) -> io::Result<Vec<i64>> {
@@ -152,7 +152,7 @@ pub fn remove_all(files: &Files, dir: &Path) -> Result<()> {
     remove().map_err(Error::storage("removing the records of a log"))
 }
 
-fn read_index<E: IndexEntry>(files: &Files, segment: &Segment) -> io::Result<Option<IndexEntries<E>>> {
+pub(crate) fn read_index<E: IndexEntry>(files: &Files, segment: &Segment) -> io::Result<Option<IndexEntries<E>>> {
     match files.fs.read(&segment.path(E::SUFFIX)) {
         Ok(mut bytes) => {
             bytes.truncate(bytes.len() / E::SIZE_BYTES * E::SIZE_BYTES);

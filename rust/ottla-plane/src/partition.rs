@@ -7,6 +7,7 @@
 mod batches;
 mod changes;
 mod commit_gate;
+mod copying;
 mod corruption;
 mod follower;
 mod followers;
@@ -32,6 +33,7 @@ use std::sync::{Arc, Mutex};
 pub use batches::{BatchExtent, BatchesRead};
 pub use changes::Changes;
 pub use commit_gate::{CommitGate, Declined, KeyValue, UNREPLAYED_BYTES_MAX, Unreplayed};
+pub use copying::{ReplicaCopy, ReplicaLog};
 pub use follower::{FollowerPosition, LeaderOffsets};
 pub use followers::{BrokerEpochs, Follower, IsrChange, LeaderContext, Silence};
 pub(crate) use maintenance::CleanCandidate;

@@ -514,6 +514,12 @@ impl DataPlane {
         warnings.chain(self.fetchers.warnings()).collect()
     }
 
+    fn take_rejected_fetches(&self) -> Vec<(String, i32, i64)> {
+        let rejected = self.log_dirs.iter().flat_map(|dir| dir.take_rejected_fetches());
+        let rows = rejected.map(|(named, offset)| (named.topic.to_string(), named.partition, offset));
+        rows.collect()
+    }
+
     fn recovering(&self) -> Vec<(String, i32, u64, u64)> {
         let recovering = self.log_dirs.iter().flat_map(|dir| dir.recovering());
         let rows = recovering.map(|log| {

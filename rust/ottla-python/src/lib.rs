@@ -29,6 +29,7 @@ mod record_fields;
 mod record_slice;
 mod records;
 mod remote;
+mod repair;
 mod replicated;
 mod simulation;
 mod streams;
@@ -91,6 +92,8 @@ mod _native {
     use crate::records::{BatchSlicer, RecordBatch, build_batch, decode_batches, find_batch};
     #[pymodule_export]
     use crate::remote::{RemoteChunk, RemoteCompaction, RemoteLog, RemoteStatus, RemoteUpload};
+    #[pymodule_export]
+    use crate::repair::{ReplicaReader, SetAsideRecords};
     #[pymodule_export]
     use crate::replicated::ReplicatedPlane;
     #[pymodule_export]

@@ -6,7 +6,7 @@ use ottla_log::cache::lock;
 use ottla_log::error::Error;
 use ottla_log::fs::LogFile;
 use ottla_log::producer_state::ProducerState;
-use ottla_log::remote::{Chunk, Compaction, FileRange, Upload};
+use ottla_log::remote::{Chunk, Compaction, FileRange, ObjectSummary, Upload};
 use ottla_log::txn_index::AbortedTxnRow;
 use ottla_plane::partition::{
     CachedChunk, InBucket, ListedOffset, Partition as CorePartition, Staged, Want, find_time_in,
@@ -84,6 +84,16 @@ impl RemoteUpload {
         let upload = Mutex::new(upload);
         Self { upload, partition }
     }
+
+    /// Like `Upload::read`, but a corrupt batch makes the log verify itself, so that it is repaired before a retry.
+    fn read(&self, buffer: &mut [u8]) -> std::io::Result<Option<ObjectSummary>> {
+        let mut upload = lock(&self.upload);
+        let read = upload.read(buffer);
+        if let (Err(_), Some(partition)) = (&read, &self.partition) {
+            let _ = partition.verify(upload.next_offset()); // the upload's own error is the one to report
+        }
+        read
+    }
 }
 
 #[pymethods]
@@ -107,7 +117,7 @@ impl RemoteUpload {
     }
 
     fn read_into(&self, buffer: &Bound<'_, PyAny>) -> PyResult<Option<ObjectTuple>> {
-        let Some(summary) = fill(buffer, |buffer| lock(&self.upload).read(buffer))?? else {
+        let Some(summary) = fill(buffer, |buffer| self.read(buffer))?? else {
             return Ok(None);
         };
         let chunks = summary.chunks.iter();

@@ -81,6 +81,11 @@ impl Upload {
         self.ranges.iter().map(|(_, range)| range.end - range.start).sum()
     }
 
+    /// Returns the offset after the batches that have been read.
+    pub fn next_offset(&self) -> i64 {
+        self.offsets.start
+    }
+
     /// Fills `buffer`, which must not exceed `left_bytes`, and consumes the whole batches in it. Returns `None` if the
     /// buffer is too small for the next batch. Blocking.
     ///

@@ -9,6 +9,7 @@ use ottla_log::log::{Incoming, batch_info, end_txn_marker};
 use ottla_log::log_dir::{Completion, Outcome};
 use ottla_log::producer_state::Checks;
 use ottla_log::repair;
+use ottla_log::set_aside::Truncated;
 use ottla_record::batch::{BatchError, Batches};
 
 use super::changes::lock;
@@ -86,7 +87,8 @@ impl Partition {
         leader_epoch: i32,
         wall_ms: i64,
     ) -> Result<()> {
-        let incoming = self.parse(records)?;
+        let parsed = self.parse(records);
+        let incoming = parsed.inspect_err(|_| self.dir.on_rejected_fetch(&self.topic_partition, fetch_offset))?;
         let mut state = lock(&self.state);
         self.check_follower(&state, leader_epoch)?;
         let log_end_offset = state.log.next_offset;
@@ -236,7 +238,27 @@ impl Partition {
         }
     }
 
-    /// Deletes all records and restarts the log at `offset`, the leader's log start offset. Blocking.
+    /// Keeps the records from `offset` on in files outside the log, which the caller is about to truncate. Blocking.
+    pub(super) fn set_aside_from(&self, offset: i64, wall_ms: i64) -> Result<()> {
+        let (offsets, high_watermark) = {
+            let state = lock(&self.state);
+            if state.is_diskless() {
+                return Ok(()); // the files are only a cache
+            }
+            let offsets = offset.max(state.log.log_start_offset)..state.log.next_offset;
+            (offsets, state.high_watermark.offset)
+        };
+        self.dir.set_records_aside(&Truncated {
+            topic_partition: &self.topic_partition,
+            dir: &self.path,
+            offsets,
+            high_watermark,
+            wall_ms,
+        })
+    }
+
+    /// Removes all records and restarts the log at `offset`. The leader has deleted the records below that offset, and
+    /// any others are set aside. Blocking.
     ///
     /// # Errors
     /// `FencedLeaderEpoch`, `Storage`, `LogOffline`, `LogClosed`.
@@ -259,6 +281,7 @@ impl Partition {
             io.cell.clear_contents();
             io.cell.log_start_offset.store(offset, Ordering::Relaxed);
             self.dir.write_checkpoints()?;
+            self.set_aside_from(offset, wall_ms)?;
             repair::remove_all(&self.dir.files, &self.path)?;
             self.reload(&io, &config, offset, wall_ms)
         })

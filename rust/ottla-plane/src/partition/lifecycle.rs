@@ -298,6 +298,9 @@ impl Partition {
             } else {
                 self.dir.inventory.write_manifest_of(Some(&self.topic_partition))?;
             }
+            if leader_epoch.is_some() {
+                self.set_aside_from(offset, wall_ms)?;
+            }
             repair::truncate_at(&self.dir.files, &self.path, offset)?;
             self.reload(&io, &config, log_start_offset, wall_ms)
         })

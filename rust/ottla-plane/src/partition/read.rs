@@ -34,11 +34,22 @@ pub(super) enum Place {
     InIndex,
 }
 
+/// Which bytes a read verifies.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Verify {
+    /// Those that were not written or verified since startup, and all for a follower that is catching up. That follower
+    /// could not tell a wrong base offset from a gap. One that is in sync reads what has just been written.
+    AsNeeded,
+    Always,
+}
+
 /// A snapshot of the partition state that a read needs.
 pub(super) struct Plan {
     pub segment: Arc<Segment>,
     /// The readable part of the segment, against which unverified bytes are checked.
     extent: Extent,
+    /// Whether to check the bytes even if they were verified before.
+    must_verify: bool,
     start: Place,
     size_bytes: u64,
     /// The offset after the last readable record in the segment.
@@ -178,7 +189,13 @@ impl Partition {
         last_fetched_epoch: i32,
     ) -> Result<ReadResult> {
         let limits = (max_bytes, isolation, min_one);
-        self.read_within(Reach::Disk, offset, limits, current_leader_epoch, last_fetched_epoch)
+        self.read_within(
+            (Reach::Disk, Verify::AsNeeded),
+            offset,
+            limits,
+            current_leader_epoch,
+            last_fetched_epoch,
+        )
     }
 
     /// Like `read`, but returns `None` if the read needs the disk. Non-blocking.
@@ -195,15 +212,21 @@ impl Partition {
         last_fetched_epoch: i32,
     ) -> Result<Option<ReadResult>> {
         let limits = (max_bytes, isolation, min_one);
-        match self.read_within(Reach::Memory, offset, limits, current_leader_epoch, last_fetched_epoch) {
+        match self.read_within(
+            (Reach::Memory, Verify::AsNeeded),
+            offset,
+            limits,
+            current_leader_epoch,
+            last_fetched_epoch,
+        ) {
             Err(Error::Storage { source, .. }) if source.kind() == io::ErrorKind::WouldBlock => Ok(None),
             read => read.map(Some),
         }
     }
 
-    fn read_within(
+    pub(super) fn read_within(
         &self,
-        reach: Reach,
+        (reach, verify): (Reach, Verify),
         offset: i64,
         (max_bytes, isolation, min_one): (usize, Isolation, bool),
         current_leader_epoch: i32,
@@ -220,7 +243,11 @@ impl Partition {
             };
             let plan = match planned {
                 Planned::Nothing(result) => return Ok(result),
-                Planned::Read(plan) => *plan,
+                Planned::Read(mut plan) => {
+                    let is_catching_up = isolation == Isolation::LogEnd && from < plan.head.high_watermark;
+                    plan.must_verify = verify == Verify::Always || is_catching_up;
+                    *plan
+                }
                 Planned::Remote(head) => match self.read_remote(reach, head, from, (max_bytes, isolation, min_one))? {
                     ControlFlow::Break(result) => return Ok(result),
                     ControlFlow::Continue(next) => {
@@ -300,6 +327,12 @@ impl Partition {
             let topic_partition = self.topic_partition.clone();
             return Err(Error::MovedToBucket { topic_partition });
         }
+        let has_known_epoch = || log.epochs.end_offset_for(last_fetched_epoch, log_end_offset).is_some();
+        let needs_epoch = last_fetched_epoch >= 0 || offset > log_end_offset;
+        if isolation == Isolation::LogEnd && needs_epoch && !has_known_epoch() {
+            // The follower would truncate to this log's high watermark, and may have the only copy of what it lacks.
+            self.check_intact(state, i64::MIN..i64::MAX)?;
+        }
         if last_fetched_epoch >= 0 {
             // With an unknown epoch or an offset below the log start offset, divergence cannot be determined.
             let found = match isolation {
@@ -367,6 +400,7 @@ impl Partition {
         Ok(Planned::Read(Box::new(Plan {
             segment: Arc::clone(segment),
             extent: log.extent(number),
+            must_verify: false,
             start,
             size_bytes,
             end_offset: next_base_offset.map_or(limit, |next| next.min(limit)),
@@ -447,7 +481,7 @@ impl Partition {
                 _ => first_batches(reach, &*file, start, end, max_bytes, min_one)?,
             };
         }
-        if len > 0 && segment.is_unverified(start..start + len) {
+        if len > 0 && (plan.must_verify || segment.is_unverified(start..start + len)) {
             // Not every client verifies checksums, and none can verify a base offset.
             plan.extent.verify(reach, &*file, start..start + len, offset)?;
             segment.set_verified(start..start + len);

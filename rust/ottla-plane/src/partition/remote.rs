@@ -299,7 +299,21 @@ impl State {
         // Readers get the compacted records from the bucket once the uncompacted segments are gone.
         let bucket = remote.bucket.filter(|_| policy.compact && !settings.keeps_local);
         let obsolete_offset = bucket.map_or(0, |bucket| bucket.clean_offset).max(remote.start_offset);
+        let obsolete_offset = obsolete_offset.max(self.end_of_corrupt_segments());
         (Arc::new(config), obsolete_offset.max(self.log.log_start_offset))
+    }
+
+    /// Returns the end of the last local segment that has corrupt offsets. It may be deleted once it is known to be in the
+    /// bucket, from where readers then get its records.
+    fn end_of_corrupt_segments(&self) -> i64 {
+        let log = &self.log;
+        if log.config.remote.keeps_local {
+            return 0; // its readers must not depend on the bucket, so another replica has to supply the copy
+        }
+        log.io.cell.corrupt_ranges().last().map_or(0, |range| {
+            let next = log.closed.get(log.segment_number(range.end_offset - 1) + 1);
+            next.map_or(log.active.base_offset(), |closed| closed.segment.base_offset())
+        })
     }
 
     /// Records how far local retention reaches, and returns the offset below which segments may be deleted.
@@ -463,7 +477,7 @@ impl Partition {
         let _maintenance = lock(&self.maintenance);
         self.finish_swap()?;
         let offset = bucket.end_offset;
-        let (io, config, is_fresh) = {
+        let (io, config, is_fresh, is_in_bucket) = {
             let mut state = lock(&self.state);
             self.check_online(&state)?;
             let (is_held, is_lagging) = (state.is_held(), state.log.next_offset < offset);
@@ -480,7 +494,11 @@ impl Partition {
             state.status = Status::Truncating;
             state.truncating_at = Some(0);
             let is_fresh = state.log.next_offset == 0 && offset == 0;
-            (Arc::clone(&state.log.io), Arc::clone(&state.log.config), is_fresh)
+            let (log, last_offset) = (&state.log, state.log.next_offset - 1);
+            let epoch_in_bucket = epoch_cache(epochs.iter().copied()).epoch_of(last_offset);
+            let is_same = last_offset < offset && log.epochs.epoch_of(last_offset) == epoch_in_bucket;
+            let is_in_bucket = is_same || last_offset < bucket.start_offset;
+            (Arc::clone(&log.io), Arc::clone(&log.config), is_fresh, is_in_bucket)
         };
         let mut term = 0;
         self.dir.wait_written(&io);
@@ -495,6 +513,9 @@ impl Partition {
                     io.cell.clear_contents();
                     io.cell.set_recovery_point(0);
                     self.dir.write_checkpoints()?;
+                }
+                if !is_in_bucket {
+                    self.set_aside_from(0, wall_ms)?;
                 }
                 repair::remove_all(&self.dir.files, &self.path)?;
                 let epochs = epoch_cache(epochs.iter().copied());

@@ -21,6 +21,7 @@ mod old_formats;
 mod producers;
 mod recovery_crashes;
 mod rolling;
+mod set_aside;
 mod support;
 mod syncing;
 mod transaction_index;

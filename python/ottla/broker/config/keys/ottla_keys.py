@@ -43,6 +43,16 @@ OWN_KEYS: Final[tuple[ConfigKey, ...]] = (
     key("ottla.http.oauthbearer.expected.issuer", STRING, None, LOW, "The issuer of the tokens for /metrics."),
     key("ottla.http.oauthbearer.jwks.endpoint.url", STRING, None, LOW, "The keys that sign the tokens for /metrics."),
     key(
+        "ottla.log.dir.set.aside.max.bytes",
+        LONG,
+        "10737418240",
+        LOW,
+        "Maximum bytes of truncated records that a log directory keeps. The oldest files are deleted first, but never "
+        "those of the latest truncation below a high watermark.",
+        valid=at_least(0),
+        mode=CLUSTER_WIDE,
+    ),
+    key(
         "ottla.log.dir.tail.max.bytes",
         LONG,
         "67108864",
@@ -95,6 +105,15 @@ OWN_KEYS: Final[tuple[ConfigKey, ...]] = (
         None,
         MEDIUM,
         "The bucket of tiered and diskless topics: s3://, gs://, az:// or file://. Set it on all nodes.",
+    ),
+    key(
+        "ottla.repair.max.bytes.per.second",
+        LONG,
+        "104857600",
+        LOW,
+        "Maximum rate at which a broker copies damaged records from other replicas.",
+        valid=at_least(1),
+        mode=CLUSTER_WIDE,
     ),
     key("ottla.sasl.oauthbearer.required.scopes", LIST, "", LOW, "Scopes that every OAuth token must have."),
     key(

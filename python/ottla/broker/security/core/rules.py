@@ -555,6 +555,7 @@ RULES: Final[Mapping[ApiKey, Rule]] = {
     ),
     ApiKey.STREAMS_GROUP_TOPOLOGY_DESCRIPTION_UPDATE: _read_group,
     ApiKey.UNREGISTER_CONTROLLER: cluster(Operation.ALTER),
+    ApiKey.READ_REPLICA: cluster(Operation.CLUSTER_ACTION),
     **MIRROR_RULES,
 }
 

@@ -1,0 +1,1 @@
+"""The decisions of a repair, without I/O."""
