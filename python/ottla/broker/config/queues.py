@@ -21,10 +21,9 @@ from ottla._common.topics import BACKUP, SHARE_GROUP_STATE, SYNC_ENABLE, SYNC_RE
 from ottla._config.definition import InvalidConfig
 from ottla.broker.config.bucket import TIERED, UNCLEAN, is_backed_up, is_diskless, is_in_bucket, is_leaving
 from ottla.broker.config.dead_letters import DEAD_LETTERS_ENABLED
-from ottla.broker.config.topic import TOPIC_KEYS
+from ottla.broker.config.topic import MIN_ISR, TOPIC_KEYS
 
 QUEUE_KEYS: Final = (QUEUE_GROUP, DELAY_TARGET)
-MIN_ISR: Final = "min.insync.replicas"
 QUEUE_MIN_ISR: Final = 2
 FORWARDED_RETENTION_MS: Final = 300_000
 """How long a delay topic keeps a segment whose jobs have all moved on."""

@@ -79,6 +79,8 @@ def dynamic_key(
     )
 
 
+MIN_ISR: Final = "min.insync.replicas"
+
 TOPIC_KEYS: Final[Mapping[str, ConfigKey]] = by_name(
     [
         dynamic_key(

@@ -54,7 +54,6 @@ from ottla.broker.config.group import (
 from ottla.broker.config.mirror import MIRROR_STATE, mirror_state
 from ottla.broker.config.protection import check_protection
 from ottla.broker.config.queues import (
-    MIN_ISR,
     QUEUE_KEYS,
     changed_queue_settings,
     check_queue_settings,
@@ -64,6 +63,7 @@ from ottla.broker.config.queues import (
     needs_backup,
     new_queue_settings,
 )
+from ottla.broker.config.topic import MIN_ISR
 from ottla.broker.controller.core.result import RECORDS_MAX, ControllerResult, Rejected
 from ottla.broker.metadata.core.delta import MetadataDelta
 from ottla.broker.metadata.core.features import ELR_VERSION_FEATURE, SHARE_VERSION_FEATURE

@@ -14,7 +14,7 @@ from ottla._protocol.messages.update_features import (
     UpdateFeaturesResponse,
 )
 from ottla.broker.config import BrokerConfig, ResourceType
-from ottla.broker.controller.core.configuration_control import MIN_ISR
+from ottla.broker.config.topic import MIN_ISR
 from ottla.broker.controller.core.result import ControllerResult, Rejected
 from ottla.broker.metadata.core.delta import MetadataDelta
 from ottla.broker.metadata.core.features import ELR_VERSION_FEATURE, SUPPORTED_FEATURES, UNIMPLEMENTED_LEVELS
