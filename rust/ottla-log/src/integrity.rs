@@ -290,7 +290,7 @@ impl SegmentScan {
         {
             return Err(self.wrong_index::<TimeEntry>());
         }
-        self.extent.segment.set_verified(0..self.extent.size_bytes);
+        self.extent.segment.set_scanned(self.extent.size_bytes);
         Ok(())
     }
 

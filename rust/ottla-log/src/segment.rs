@@ -72,6 +72,8 @@ pub struct Segment {
     /// The bytes from `unverified_from` to `unverified_end` were found on the disk, and have not been verified since.
     unverified_from: AtomicU32,
     unverified_end: AtomicU32,
+    /// Whether the files were found on the disk, and have not been scanned since. Reads verify no index.
+    needs_scan: AtomicBool,
 }
 
 fn suffix_bit(suffix: &str) -> u8 {
@@ -114,6 +116,7 @@ impl Segment {
             has_sync_failed: Mutex::new(false),
             unverified_from: AtomicU32::new(0),
             unverified_end: AtomicU32::new(0),
+            needs_scan: AtomicBool::new(false),
         })
     }
 
@@ -178,6 +181,18 @@ impl Segment {
     pub fn set_unverified(&self, size_bytes: u64) {
         self.unverified_from.store(0, Ordering::Relaxed);
         self.unverified_end.store(size_bytes as u32, Ordering::Relaxed);
+        self.needs_scan.store(size_bytes > 0, Ordering::Relaxed);
+    }
+
+    /// Records that the first `size_bytes` and the indexes were verified.
+    pub(crate) fn set_scanned(&self, size_bytes: u64) {
+        self.set_verified(0..size_bytes);
+        self.needs_scan.store(false, Ordering::Relaxed);
+    }
+
+    /// Returns whether the indexes or any records have not been verified since they were found on the disk.
+    pub fn needs_scan(&self) -> bool {
+        self.needs_scan.load(Ordering::Relaxed)
     }
 
     /// Records that `bytes` were verified. Only a prefix of the file is remembered.

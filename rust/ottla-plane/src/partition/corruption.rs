@@ -85,7 +85,7 @@ impl Partition {
         let (mut offset, mut has_found) = (Some(offsets.start), false);
         while let Some(from) = offset.filter(|offset| *offset < offsets.end) {
             let (segment, next_base_offset) = self.segment_at(from)?;
-            if segment.is_unverified(0..u64::MAX) {
+            if segment.needs_scan() {
                 has_found |= self.verify(from)?;
             }
             offset = next_base_offset;

@@ -193,7 +193,7 @@ impl Partition {
     /// Verifies a segment that was found on the disk, once. A wrong index entry or header would skip records, and only
     /// the batches before it can show that.
     fn verify_for_lookup(&self, timed: &TimedSegment) -> Result<()> {
-        if timed.segment.is_unverified(0..timed.bound) && self.verify(timed.segment.base_offset())? {
+        if timed.segment.needs_scan() && self.verify(timed.segment.base_offset())? {
             // The plan is outdated, as if the segment had been removed.
             return Err(Error::storage("looking up a timestamp")(io::ErrorKind::NotFound.into()));
         }
