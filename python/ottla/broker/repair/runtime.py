@@ -221,7 +221,8 @@ class Repairs:
             log.error("retention_failed", topic=partition.topic, partition=replica.index, reason=str(error))
             return
         for corrupt in own.corrupt:
-            if corrupt.end_offset <= start_offset:
+            # Offsets below the log start offset have expired, and are not in the bucket either.
+            if partition.offsets().log_start_offset < corrupt.end_offset <= start_offset:
                 offsets = range(corrupt.first_offset, corrupt.end_offset)
                 self._record_repaired(replica, offsets, "they are read from the bucket now")
 
