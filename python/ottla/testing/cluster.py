@@ -117,7 +117,8 @@ class LocalCluster:
         deadline_s = time.monotonic() + STOP_TIMEOUT_S
         while any(node.is_running for node in running) and time.monotonic() < deadline_s:
             time.sleep(0.05)
-        self.stop()
+        for node in running:
+            node.kill()  # this also closes the pipe of one that has exited
 
     def stop(self) -> None:
         """Kill all running nodes, without a controlled shutdown."""
