@@ -137,7 +137,7 @@ impl Members {
     }
 }
 
-/// The journal of one log directory. All methods but `add_mark` are blocking.
+/// The journal of one log directory. All methods but those for marks are blocking.
 #[derive(Debug)]
 pub(crate) struct Journal {
     files: Arc<Files>,
@@ -177,6 +177,10 @@ impl Journal {
             next_offset,
         };
         lock(&self.members).marks.insert(mark.partition().to_owned(), mark);
+    }
+
+    pub fn has_marks(&self) -> bool {
+        !lock(&self.members).marks.is_empty()
     }
 
     /// Makes the entries durable with one write and one sync.

@@ -25,6 +25,9 @@ use crate::segment::Segment;
 const SYNC_THREADS_MAX: usize = 16;
 /// A commit takes no further log once it has this many bytes.
 const COMMIT_BYTES: usize = 4 << 20;
+/// Minimum time between two commits that have only marks. No response waits for those, and they would compete with the
+/// syncs of large appends.
+const MARKS_INTERVAL: Duration = Duration::from_millis(10);
 /// Delay before retrying a sync whose files could not be opened for lack of file descriptors.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -38,7 +41,7 @@ pub(super) struct Lane {
 #[derive(Debug, Default)]
 struct LaneState {
     logs: VecDeque<Arc<LogIo>>,
-    /// Whether the journal has marks to commit.
+    /// Whether the journal may have marks to commit.
     has_marks: bool,
     threads: Vec<JoinHandle<()>>,
     idle_threads: usize,
@@ -58,6 +61,25 @@ impl Lane {
             state.idle_threads -= 1;
         }
         true
+    }
+
+    /// Waits until `duration` is over, or a log is queued, or the lane is stopped.
+    fn rest(&self, duration: Duration) {
+        let mut state = lock(&self.state);
+        if state.logs.is_empty() && !state.stopping {
+            // While this is set, further marks wake no thread.
+            state.has_marks = true;
+            state.idle_threads += 1;
+            state.wait_timeout(&self.changed, duration);
+            lock(&self.state).idle_threads -= 1;
+        }
+    }
+
+    /// Wakes the thread for a new mark, unless it already knows of one.
+    fn notify_mark(&self) {
+        if !std::mem::replace(&mut lock(&self.state).has_marks, true) {
+            self.changed.notify_one();
+        }
     }
 
     /// Changes the lane, and wakes up to `threads` of its threads.
@@ -114,7 +136,11 @@ impl WriteQueue {
     pub(crate) fn start_sync_threads(&self) -> io::Result<()> {
         let journal = self.spawn("log-journal", |queue| {
             while queue.journal_lane.wait() {
+                let has_only_marks = lock(&queue.journal_lane.state).logs.is_empty() && queue.journal.has_marks();
                 queue.commit_journal();
+                if has_only_marks {
+                    queue.journal_lane.rest(MARKS_INTERVAL);
+                }
             }
         })?;
         lock(&self.journal_lane.state).threads.push(journal);
@@ -270,7 +296,7 @@ impl WriteQueue {
         end_sync(&log, &mut state, is_synced.then_some(next_offset), &mut batch);
         drop(state);
         if marked.is_some() {
-            self.journal_lane.update(1, |lane| lane.has_marks = true);
+            self.journal_lane.notify_mark();
         }
         self.finish(batch);
         true

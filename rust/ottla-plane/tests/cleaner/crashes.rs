@@ -5,8 +5,9 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
-use ottla_log::config::LogConfig;
+use ottla_log::config::{LogConfig, SyncConfig};
 use ottla_log::error::Result;
+use ottla_log::fs::LogFs;
 use ottla_log::log_dir::LogDir;
 use ottla_log::sim_fs::{Crash, Effect, Fault, Operation, SimFs};
 use ottla_plane::log_cleaner::{CleanProgress, LogCleaner};
@@ -136,6 +137,37 @@ fn every_crash_leaves_a_log_with_the_same_values() {
             check(&fs, &expected, &format!("{crash:?} in change {at} of {changes}"));
         }
     }
+}
+
+#[test]
+fn the_journal_is_not_replayed_into_compacted_segments() {
+    let synced = LogConfig {
+        flush_messages: i64::MAX,
+        sync: SyncConfig {
+            is_enabled: true,
+            covers_transactions: true,
+        },
+        ..config()
+    };
+    let fs = SimFs::new(1);
+    let dir = open_dir(&fs).unwrap();
+    let partition = open(&dir, "t", synced);
+    fill(&dir, &partition, 0);
+    fill(&dir, &partition, 1);
+    while dir.step_background() {}
+    let expected = final_state(&committed_records(&partition));
+    let names = [".journal-0", ".journal-1", ".journal-state"].map(|name| dir.path().join(name));
+    let before = names.each_ref().map(|name| fs.read(name).unwrap());
+    clean(&mut LogCleaner::open(&dir, 1 << 20), &partition, WALL_MS).unwrap();
+    // A backup of a running broker may have the journal from before the compaction.
+    let backup = fs.fork(2);
+    backup.restart(Crash::ProcessDies);
+    for (name, content) in names.iter().zip(&before) {
+        backup.replace(name, content, true).unwrap();
+    }
+    check(&backup, &expected, "a backup");
+    fs.restart(Crash::PowerFails);
+    check(&fs, &expected, "a power failure");
 }
 
 fn one_round(fs: &SimFs) -> Result<()> {

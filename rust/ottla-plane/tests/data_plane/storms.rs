@@ -5,7 +5,7 @@
 
 use std::collections::VecDeque;
 
-use ottla_log::config::LogConfig;
+use ottla_log::config::{LogConfig, SyncConfig};
 use ottla_log::log_dir::PartitionId;
 use ottla_log::sim_fs::{Effect, Operation};
 use ottla_plane::data_plane::rules::ProduceRules;
@@ -143,6 +143,10 @@ impl Storm {
             let config = LogConfig {
                 segment_bytes: 700,
                 flush_messages: if topic == 1 { 1 } else { i64::MAX },
+                sync: SyncConfig {
+                    is_enabled: topic == 2,
+                    covers_transactions: true,
+                },
                 ..LogConfig::default()
             };
             world.create_with(TOPICS[topic], topic / 2, config, ProduceRules::default())

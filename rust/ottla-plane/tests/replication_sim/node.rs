@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
-use ottla_log::config::LogConfig;
+use ottla_log::config::{LogConfig, SyncConfig};
 use ottla_log::log_dir::{LogDir, LogDirMeta, LogDirOptions, PartitionId};
 use ottla_log::sim_fs::SimFs;
 use ottla_plane::data_plane::rules::ProduceRules;
@@ -69,6 +69,10 @@ impl Node {
                 let config = LogConfig {
                     segment_bytes: 2_000,
                     min_insync_replicas: MIN_IN_SYNC as i32,
+                    sync: SyncConfig {
+                        is_enabled: index % 2 == 1,
+                        covers_transactions: true,
+                    },
                     ..LogConfig::default()
                 };
                 let options = PartitionOptions {

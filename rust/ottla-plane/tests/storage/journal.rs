@@ -10,9 +10,11 @@ use ottla_log::error::Result;
 use ottla_log::fs::{LogFs, OpenMode};
 use ottla_log::log_dir::LogDir;
 use ottla_log::sim_fs::{Crash, Effect, Operation, SimFs};
-use ottla_plane::partition::{AppendState, Partition};
+use ottla_plane::partition::{AppendState, LogMove, Partition};
 
-use super::support::{WALL_MS, append, batch, commit, consume, dir_options, open, open_dir, settle, try_open};
+use super::support::{
+    WALL_MS, append, batch, commit, consume, dir_options, open, open_dir, settle, topic_partition, try_open,
+};
 use super::syncing::{fault, synced};
 
 const TOPICS: [&str; 3] = ["a", "b", "c"];
@@ -158,6 +160,36 @@ fn a_recreated_topic_does_not_get_the_records_of_its_predecessor() {
     partition.delete().unwrap();
     write(&dir, &open(&dir, "t", synced()), b"new");
     assert_survives(&fs, &[b"new"]);
+}
+
+#[test]
+fn a_log_that_moves_away_and_back_leaves_no_entries_behind() {
+    let fs = SimFs::new(1);
+    let (dir, partition) = journaled(&fs, &[b"a", b"b", b"c"]);
+    let other = LogDir::open(&dir_options(Arc::new(fs.clone()), Path::new("/other"))).unwrap();
+    let move_to = |target: &Arc<LogDir>| {
+        let mut moving = LogMove::new(Arc::clone(&partition), Arc::clone(target), "t-0.0-future");
+        moving.finish(WALL_MS).unwrap();
+    };
+    move_to(&other);
+    partition.truncate_to(1, WALL_MS).unwrap();
+    write(&other, &partition, b"a longer value");
+    write(&other, &partition, b"x");
+    move_to(&dir);
+    write(&dir, &partition, b"y");
+    write(&dir, &partition, b"z");
+    assert_survives(&fs, &[b"a", b"a longer value", b"x", b"y", b"z"]);
+}
+
+#[test]
+fn replay_reports_how_far_a_log_was_synced() {
+    for last in [&b"small"[..], &vec![7; 100_000]] {
+        let fs = SimFs::new(1);
+        let _open = journaled(&fs, &[b"a", b"b", last]);
+        fs.restart(Crash::PowerFails);
+        let cell = open_dir(&fs).inventory.cell(&topic_partition("t", 0));
+        assert_eq!(cell.synced_offset(), 3);
+    }
 }
 
 #[test]
