@@ -12,6 +12,8 @@ class ConditionKind(StrEnum):
     """The offsets are corrupt or missing in this replica, which is looking for a copy or fetching one."""
     CORRUPT = "corrupt"
     """The offsets are corrupt or missing in this replica, and no replica that responds has them intact."""
+    JOURNAL_FAULT = "journal_fault"
+    """Startup found the journal of the log directory `path` incomplete or corrupt."""
     REPAIRED = "repaired"
     """The offsets were copied from another replica."""
     SET_ASIDE = "set_aside"

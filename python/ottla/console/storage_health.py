@@ -77,6 +77,15 @@ def _repairing(group: _Group) -> Finding:
     return Finding("warning", what, group.lines, "It copies them from another replica by itself.", topic=group.topic)
 
 
+def _journal_fault(group: _Group) -> Finding:
+    what = f"Broker {group.broker_id} found its journal damaged at startup: {group.places}"
+    remedy = (
+        "If the host had lost power, its latest acknowledged records may be missing. Other replicas restore them;"
+        " check topics that have only one. Check the broker's disk."
+    )
+    return Finding("warning", what, group.lines, remedy)
+
+
 def _repaired(group: _Group) -> Finding:
     what = f"Broker {group.broker_id} has repaired damaged records: {group.places}"
     return Finding("warning", what, group.lines, "No record was lost. Check the broker's disk.", topic=group.topic)
@@ -122,6 +131,7 @@ def _unsynced(group: _Group) -> Finding:
 _FINDINGS: Final[Mapping[str, Callable[[_Group], Finding]]] = {
     ConditionKind.CORRUPT: _corrupt,
     ConditionKind.REPAIRING: _repairing,
+    ConditionKind.JOURNAL_FAULT: _journal_fault,
     ConditionKind.REPAIRED: _repaired,
     ConditionKind.SET_ASIDE: _set_aside,
     ConditionKind.TRUNCATED: _truncated,

@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from functools import partial
 from typing import Final
 
 import trio
 
+from ottla._common.storage_conditions import ConditionKind
 from ottla._native import DataPlane
+from ottla._protocol.messages.describe_log_dirs import StorageCondition
 from ottla.broker.clock import now_ms, wall_ms
 from ottla.broker.config import BrokerConfig
 from ottla.broker.storage.data_dirs import DataDirs
@@ -34,6 +36,14 @@ def open_plane(identity: DataDirs, metadata_dir: str, config: BrokerConfig) -> t
         plane.close(now_ms(), wall_ms())
         raise OSError(failed[metadata_dir])
     return plane, identity.without(failed)
+
+
+def journal_faults(plane: DataPlane, wall_ms: int) -> Iterator[StorageCondition]:
+    """Yield what opening the log directories found wrong with their journals."""
+    for log_dir in plane.log_dirs():
+        for fault in log_dir["journal_faults"]:
+            kind = ConditionKind.JOURNAL_FAULT
+            yield StorageCondition(kind=kind, time_ms=wall_ms, reason=fault, path=str(log_dir["path"]))
 
 
 async def close_plane(plane: DataPlane, log_dirs: Sequence[str]) -> None:

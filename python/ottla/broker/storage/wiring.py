@@ -11,6 +11,7 @@ import trio
 from ottla._common.topics import METADATA_TOPIC
 from ottla._native import DataPlane
 from ottla._protocol.versions import ApiKey
+from ottla.broker.clock import wall_ms
 from ottla.broker.metadata.core.history import first_producer_id
 from ottla.broker.metadata.lifecycle import BrokerLifecycle
 from ottla.broker.metadata.runtime import MetadataPublisher
@@ -20,6 +21,7 @@ from ottla.broker.storage.data_dirs import DataDirs, check_fork_id
 from ottla.broker.storage.directories import DirectoryAssignments
 from ottla.broker.storage.log_moves import LogMoves
 from ottla.broker.storage.partition_inventory import PartitionInventory
+from ottla.broker.storage.plane_lifecycle import journal_faults
 from ottla.broker.storage.report import StorageReport
 from ottla.broker.storage.runtime import MaintenanceSettings, maintain_logs
 from ottla.broker.storage.scrub import Scrub
@@ -110,6 +112,8 @@ class Storage:
             rename_strays(plane, metadata.topic, inventory, metadata.node_id, newly_added=added)
 
         await in_thread(check)
+        for fault in journal_faults(plane, wall_ms()):
+            self.report.record(fault)
 
     def start_maintenance(self, services: trio.Nursery, on_log_recovered: Callable[[str, int, int], None]) -> None:
         """Start retention, compaction, checkpoints, recovery and the scrub. See `maintain_logs`."""

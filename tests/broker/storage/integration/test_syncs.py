@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -56,6 +58,18 @@ def test_the_default_applies_to_a_live_topic() -> None:
         assert not is_journaled(broker.data_dir, "live")
         admin.configs.alter(ResourceType.BROKER, "", ON)
         wait_until(lambda: is_journaled(broker.data_dir, "live"))
+
+
+@pytest.mark.slow
+def test_why_reports_a_missing_journal(tmp_path: Path) -> None:
+    with BrokerProcess(tmp_path / "data", settings=ON) as broker:
+        produce(broker.bootstrap_servers, {"kept": {}})
+        broker.kill()
+        (tmp_path / "data" / ".journal-1").unlink()
+        broker.start()
+        command = [sys.executable, "-m", "ottla", "why", "cluster", "--bootstrap-server", broker.bootstrap_servers]
+        printed = subprocess.run(command, capture_output=True, text=True, check=False).stdout
+    assert ".journal-1 is missing" in " ".join(printed.split())
 
 
 @pytest.mark.soak
