@@ -124,7 +124,8 @@ class PowerCuts:
         for node in self.shop.cluster.nodes.values():
             node.send_signal(signal.SIGKILL)
         self.shop.kill(*programs)
-        self.shop.cluster.stop()
+        for node in self.shop.cluster.nodes.values():
+            node.kill()
         for disk in disks:
             disk.write_back(self._random)
         were_lost = [disk.cut() for disk in disks]

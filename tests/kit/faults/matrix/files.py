@@ -61,7 +61,8 @@ PARTITION_FILES: Final = (
 )
 SHARED_FILES: Final = (
     SharedFiles("all `*-checkpoint` files", ("*-checkpoint",)),
-    SharedFiles("one copy of the log manifest", ("log-manifest*0", ".journal*")),
+    SharedFiles("`log-manifest`", ("log-manifest",)),
+    SharedFiles("`.journal-state`", (".journal-state",)),
     SharedFiles("the records of the last shutdown", (".kafka_cleanshutdown", ".boot-id", "last-registration")),
     SharedFiles("`meta.properties`", ("meta.properties",)),
     SharedFiles("segment of the metadata log", (f"{METADATA}/*.log",)),
