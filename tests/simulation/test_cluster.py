@@ -89,6 +89,24 @@ def test_a_condition_exposes_its_bug(bug: str, condition: str, symptom: str) -> 
 
 
 @pytest.mark.seeds
+@pytest.mark.parametrize(
+    ("bug", "condition", "symptom"),
+    [
+        ("trusted_files", "emptied_segment", "went back|has lost committed"),
+        pytest.param("trusted_files", "removed_oldest_segment", "has deleted the records", marks=pytest.mark.soak),
+        pytest.param("trusted_files", "flipped_start_offset", "has deleted the records", marks=pytest.mark.soak),
+        pytest.param("no_repair", "corrupt_closed_segment", "no progress under", marks=pytest.mark.soak),
+        ("last_leader_wins", "unequal_disks", "has lost committed"),
+        pytest.param("unrecorded_loss", "offset_beyond_the_log", "skips the new records", marks=pytest.mark.soak),
+        ("acknowledged_before_sync", "unsynced_transaction", "has lost committed|logs differ"),
+    ],
+)
+def test_a_bug_that_needs_disks_which_disagree_is_caught(bug: str, condition: str, symptom: str) -> None:
+    found = simulate(0, "--count", "20", "--bug", bug, "--condition", condition, "--until-failure")
+    assert re.search(symptom, found.stdout), found.stdout
+
+
+@pytest.mark.seeds
 @pytest.mark.parametrize("storage", ["tiered", "diskless"])
 def test_a_cluster_on_a_faulty_object_store_loses_nothing(storage: str) -> None:
     found = simulate(0, "--count", "3", "--storage", storage)
@@ -162,10 +180,10 @@ def test_fresh_seeds_with_operators(fresh_seed: int) -> None:
 @pytest.mark.soak
 @pytest.mark.parametrize(
     "options",
-    [(), ("--harsh",), ("--storage", "tiered"), ("--storage", "diskless"), ("--queues",)],
-    ids=["mild", "harsh", "tiered", "diskless", "queues"],
+    [(), ("--harsh",), ("--storage", "tiered"), ("--storage", "diskless"), ("--queues",), ("--power",)],
+    ids=["mild", "harsh", "tiered", "diskless", "queues", "power"],
 )
 def test_fresh_seeds(options: tuple[str, ...], fresh_seed: int) -> None:
-    count = int(os.environ.get("SOAK_SECONDS", "300")) // SEED_S // 5
+    count = int(os.environ.get("SOAK_SECONDS", "300")) // SEED_S // 6
     found = simulate(fresh_seed, "--count", str(count), *options)
     assert found.returncode == 0, found.stdout + found.stderr

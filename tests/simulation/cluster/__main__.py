@@ -32,6 +32,7 @@ def main() -> NoReturn:
     parser.add_argument("--count", type=int, help="run so many seeds from that one on, without their logs")
     parser.add_argument("--bug", help="put a known bug back in: a function of bugs.py")
     parser.add_argument("--harsh", action="store_true", help="more loads, more faults, and more of them on disks")
+    parser.add_argument("--power", action="store_true", help="mostly power cuts and corrupt files")
     parser.add_argument("--condition", help="begin every run with this function of conditions.py")
     parser.add_argument("--storage", choices=("tiered", "diskless"), help="of all topics, in a faulty object store")
     parser.add_argument("--operators", action="store_true", help="restore clusters, and turn tiering on and off")
@@ -51,7 +52,7 @@ def main() -> NoReturn:
             failures += 1
             more = f" --bug {options.bug}" * bool(options.bug) + " --harsh" * options.harsh
             more += " --operators" * options.operators + " --queues" * options.queues
-            more += " --mirroring" * options.mirroring
+            more += " --mirroring" * options.mirroring + " --power" * options.power
             more += f" --condition {options.condition}" * bool(options.condition)
             more += f" --storage {options.storage}" * bool(options.storage)
             print(
@@ -89,6 +90,7 @@ def _live(seed: int, options: argparse.Namespace) -> NoReturn:
     import trio
 
     from tests.simulation.cluster import bugs
+    from tests.simulation.cluster.faults import POWER_FAULTS
     from tests.simulation.cluster.mirroring import bugs as mirroring_bugs
     from tests.simulation.cluster.mirroring.world import MirrorWorld
     from tests.simulation.cluster.operators.world import OperatedWorld
@@ -122,6 +124,8 @@ def _live(seed: int, options: argparse.Namespace) -> NoReturn:
             storage=storage,
             end=end,
         )
+    if options.power:
+        world.faults = POWER_FAULTS
     if bug:
         world.commits_offsets = False  # unless the bug concerns them: their checks would hide the bug's own symptom
         getattr(mirroring_bugs if options.mirroring else bugs, bug)(world)

@@ -13,6 +13,7 @@ from ottla._common.queues import DELAY_STEP_MS
 from ottla._native import DataPlane, ReplicatedPlane
 from ottla._objects.store import ConditionFailed
 from ottla.broker.clock import now_ms, wall_ms
+from ottla.broker.controller.core.log_election import LogElection
 from ottla.broker.controller.core.partition_control import PartitionControl
 from ottla.broker.controller.core.tiering_control import TieringControl
 from ottla.broker.coordinator.delegation import Delegation
@@ -29,7 +30,9 @@ from ottla.broker.remote.core.wal import encode_directory
 from ottla.broker.remote.janitor import Janitor
 from ottla.broker.remote.wal import WriteAheadLog
 from ottla.broker.remote.wal_reader import FencedLog
+from ottla.broker.repair.runtime import Repairs
 from ottla.broker.replication import manager
+from ottla.broker.replication.losses import Losses
 from ottla.broker.replication.manager import ReplicaManager
 from ottla.broker.replication.runtime import IsrChanges, Proposal
 from ottla.broker.rpc import dialer
@@ -43,7 +46,7 @@ from tests.simulation.cluster.node import Node, current
 from tests.simulation.cluster.world import World
 
 
-def _replace(owner: type, name: str, change: Any) -> None:
+def _replace(owner: object, name: str, change: Any) -> None:
     """Replace a method with `change`, which receives the original as its first argument."""
     method = getattr(owner, name)
     setattr(owner, name, lambda *arguments, **keywords: change(method, *arguments, **keywords))
@@ -74,6 +77,42 @@ def early_watermark(_: World) -> None:
 def skipped_sync(_: World) -> None:
     """Segments are never synced."""
     before(Node, "start", lambda node: node.disk.fail("sync", path_suffix=".log", times=1 << 30, errno=None))
+
+
+def acknowledged_before_sync(_: World) -> None:
+    """The high watermark does not wait for syncs, whatever a topic's configuration says."""
+    _replace(manager, "native_sync_settings", lambda settings, *arguments: dict.fromkeys(settings(*arguments), "false"))
+
+
+def trusted_files(_: World) -> None:
+    """A broker has no record of what its logs held, so it believes their files and checkpoints."""
+
+    def remove_manifests(node: Node) -> None:
+        for path in node.disk.paths() if node.process is None else ():
+            if "log-manifest" in path:
+                node.disk.corrupt(path, None)
+
+    before(Node, "start", remove_manifests)
+
+
+def no_repair(_: World) -> None:
+    """Corruption is found and reported, and nothing is copied."""
+    _replace(Repairs, "on_corruption_changed", lambda *_: None)
+
+
+def last_leader_wins(_: World) -> None:
+    """When no replica is eligible, the last leader is elected, whatever the others have."""
+
+    def most_complete(most_complete: Any, election: LogElection, logs: Any) -> Any:
+        last_leaders = [replica for replica in election.partition.last_known_elr if replica in logs]
+        return last_leaders[0] if last_leaders else most_complete(election, logs)
+
+    _replace(LogElection, "_most_complete", most_complete)
+
+
+def unrecorded_loss(_: World) -> None:
+    """A leader does not record where a power cut has ended its log, so groups keep their offsets."""
+    _replace(Losses, "_add", lambda *_: None)
 
 
 def no_epoch_check(_: World) -> None:

@@ -22,10 +22,13 @@ from ottla.broker.metadata.core.records import decode_record
 from ottla.broker.replication.core.roles import Leader, Role
 from ottla.broker.replication.manager import ReplicaManager
 from ottla.errors import KafkaError
-from tests.simulation.cluster.node import ServerProcess, current
+from tests.simulation.cluster import files
+from tests.simulation.cluster.node import Node, ServerProcess, current
 
 PASSING_TOPIC: Final = "passing"
 """This topic is deleted and recreated, so its name does not identify one log."""
+DELETING_TOPIC: Final = "deleting"
+ALWAYS_COMPACTED: Final = (DELETING_TOPIC, "__consumer_offsets", "__transaction_state")
 Entry = tuple[int, int, bytes | None]
 """A committed record's leader epoch, producer id and value."""
 
@@ -50,6 +53,8 @@ class Checks:
         """By topic and partition, by offset."""
         self.deleted_below: dict[tuple[str, int], int] = {}
         """The offsets requested by DeleteRecords."""
+        self.unrepaired: str | None = None
+        """How the replica that `is_stored` has checked last differs from the committed log."""
         self._fail = fail
         self._metadata: dict[int, tuple[int, Sequence[bytes]]] = {}
         self._leaders: dict[tuple[str, int, int], str] = {}
@@ -104,9 +109,19 @@ class Checks:
             partition = plane.partition(*at)
             if partition is None:
                 del self._replicas[process][at]
-            elif partition.is_held:
+                continue
+            if partition.is_held:
                 compared[0] = 0
-            elif (high_watermark := partition.offsets().high_watermark) > compared[0]:
+                continue
+            offsets = partition.offsets()
+            high_watermark = offsets.high_watermark
+            if files.is_corrupted(process.node, at):
+                # A read here would find the corruption for the broker. `is_stored` checks the old records at the end.
+                compared[0] = self._compare(process, partition, self.end_offset(at), high_watermark)
+                continue
+            if offsets.log_start_offset > self.deleted_below.get(at, 0) and not at[0].startswith("__"):
+                self.expect(False, f"{process.host} has deleted the records of {at} below {offsets.log_start_offset}")
+            if high_watermark > compared[0]:
                 compared[0] = self._compare(process, partition, compared[0], high_watermark)
             elif high_watermark < compared[0]:
                 went_back = f"the high watermark of {at} went back from {compared[0]} on {process.host}"
@@ -170,6 +185,47 @@ class Checks:
             self.expect(
                 end_offset > max(committed, default=-1), f"{at} has lost committed records from {end_offset} on"
             )
+
+    def end_offset(self, at: tuple[str, int]) -> int:
+        """Return the end of a committed log."""
+        return next(reversed(self.committed[at]), -1) + 1
+
+    def allow_loss(self, at: tuple[str, int], offset: int) -> None:
+        """Remove the end of a committed log, which was not synced and is on no disk any more."""
+        self.committed[at] = {place: entry for place, entry in self.committed[at].items() if place < offset}
+
+    def is_stored(self, node: Node, at: tuple[str, int]) -> bool:
+        """Whether a replica's files hold the committed log. If not, `unrepaired` has the reason."""
+        self.unrepaired = self._difference(node, at)
+        return self.unrepaired is None
+
+    def _difference(self, node: Node, at: tuple[str, int]) -> str | None:
+        where = f"{at} on {node.host}"
+        partition = node.process and node.process.plane and node.process.plane.partition(*at)
+        if not partition:
+            return f"{where} is not open"
+        if ranges := partition.corrupt_ranges():
+            return f"{where} is not repaired: {ranges}"
+        start_offset = partition.offsets().log_start_offset
+        if start_offset > self.deleted_below.get(at, 0) and not at[0].startswith("__"):
+            return f"{where} starts at {start_offset}"
+        if partition.is_remote:
+            start_offset = max(start_offset, RemoteLog(partition).status().local_start_offset)
+        try:
+            stored = {
+                record[0]: (batch.partition_leader_epoch, batch.producer_id, record[3])
+                for batch in files.stored_batches(node, at)
+                for record in batch.records
+            }
+        except ValueError as error:
+            return f"{where} is corrupt: {error}"
+        # The final read of each replica detects the records that a compacted log must not lose.
+        may_have_gaps = node.world.compacts or at[0] in ALWAYS_COMPACTED
+        for offset, entry in self.committed[at].items():
+            found = stored.get(offset, entry if may_have_gaps else None)
+            if offset >= start_offset and found != entry:
+                return f"{where} has {found} at {offset}, and not {entry}"
+        return None
 
     def has_all(self, process: ServerProcess, at: tuple[str, int]) -> bool:
         """Whether a replica was compared up to the end of the committed log."""

@@ -13,6 +13,7 @@ import trio
 from ottla._native import build_batch, decode_batches
 from ottla._protocol.messages import offset_fetch, txn_offset_commit
 from ottla._protocol.messages.create_topics import CreatableTopic, CreatableTopicConfig, CreateTopicsRequest
+from ottla._protocol.messages.delete_records import DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic
 from ottla._protocol.messages.end_txn import EndTxnRequest
 from ottla._protocol.messages.fetch import FetchPartition, FetchRequest, FetchTopic, PartitionData
 from ottla._protocol.messages.find_coordinator import FindCoordinatorRequest
@@ -28,6 +29,7 @@ from tests.kit.faults.history import Place
 from tests.simulation.cluster.loop import PROCESS, Process
 
 if TYPE_CHECKING:
+    from tests.simulation.cluster.node import Node
     from tests.simulation.cluster.world import World
 
 At = tuple[str, int]
@@ -180,11 +182,26 @@ class Client:
         self.evict(at)
         return await self._find(at)
 
+    async def replicas(self, at: At) -> list[Node]:
+        """Wait until all replicas of all partitions are in sync, and return a partition's nodes, the leader first."""
+        while (replicas := (await self.world.wait_whole(self)).get(at)) is None:
+            await self.rest(0.1)
+        leader = await self.leader(at)
+        return [self.world.nodes[node_id - 1] for node_id in sorted(replicas, key=lambda node_id: node_id != leader)]
+
     async def rest(self, seconds_max: float) -> None:
         await trio.sleep(self.world.random.uniform(0, seconds_max))
 
-    async def create(self, *names: str, configs: Mapping[str, str] | None = None, partitions: int = PARTITIONS) -> None:
+    async def create(
+        self,
+        *names: str,
+        configs: Mapping[str, str] | None = None,
+        partitions: int = PARTITIONS,
+        is_synced: bool = True,
+    ) -> None:
         configs = configs or ({} if self.world.compacts else {"segment.ms": str(SEGMENT_MS)})
+        if not is_synced:
+            configs = {**configs, "ottla.sync.enable": "false"}
         listed = tuple(CreatableTopicConfig(name=name, value=value) for name, value in configs.items())
         for name in names:
             topic = CreatableTopic(name=name, num_partitions=partitions, replication_factor=3, configs=listed)
@@ -205,6 +222,16 @@ class Client:
         return int(
             (await self.request(at, ApiKey.LIST_OFFSETS, 7, request, lambda all: all.topics[0].partitions[0])).offset
         )
+
+    async def delete_records(self, at: At, offset: int) -> None:
+        partition = DeleteRecordsPartition(partition_index=at[1], offset=offset)
+        request = DeleteRecordsRequest(
+            topics=(DeleteRecordsTopic(name=at[0], partitions=(partition,)),), timeout_ms=1_500
+        )
+        deleted_below = self.world.checks.deleted_below
+        deleted_below[at] = max(offset, deleted_below.get(at, 0))
+        # A new leader rejects an offset above its high watermark, as in Kafka.
+        await self.request(at, ApiKey.DELETE_RECORDS, 2, request, lambda response: response)
 
     async def init_producer(self) -> None:
         target = (TRANSACTION, self.transactional_id) if self.transactional_id else None

@@ -19,8 +19,9 @@ from ottla._protocol.messages.delete_topics import DeleteTopicsRequest
 from ottla._protocol.versions import ApiKey
 from ottla.broker.clock import wall_ms
 from ottla.errors import ErrorCode, KafkaError
-from tests.simulation.cluster.checks import PASSING_TOPIC
-from tests.simulation.cluster.clients import FILLER, GROUP, At, Client, TransactionEnded
+from tests.simulation.cluster.checks import DELETING_TOPIC, PASSING_TOPIC
+from tests.simulation.cluster.clients import FILLER, GROUP, Client, TransactionEnded
+from tests.simulation.cluster.disk_conditions import DISK_CONDITIONS
 from tests.simulation.cluster.faults import swap_addresses, unplug_log_dir
 from tests.simulation.cluster.node import Node
 
@@ -28,15 +29,8 @@ PLAIN: Final = "plain", 0
 QUIET_TOPIC: Final = "quiet"
 QUIET_PARTITIONS: Final = 40
 FENCED_AFTER_S: Final = 5
-DELETING: Final = "deleting", 0
+DELETING: Final = DELETING_TOPIC, 0
 DELETING_CONFIGS: Final = {"cleanup.policy": "compact", "delete.retention.ms": "100", "segment.ms": "300"}
-
-
-async def _replicas(client: Client, at: At) -> list[Node]:
-    """Wait until all replicas of all partitions are in sync, and return a partition's nodes, the leader first."""
-    replicas = (await client.world.wait_whole(client))[at]
-    leader = await client.leader(at)
-    return [client.world.nodes[node_id - 1] for node_id in sorted(replicas, key=lambda node_id: node_id != leader)]
 
 
 async def _expect_writes(client: Client, *, gap_s_max: float, duration_s: float) -> None:
@@ -51,7 +45,7 @@ async def _expect_writes(client: Client, *, gap_s_max: float, duration_s: float)
 async def full_disk(client: Client) -> None:
     """The disk of one replica fills. Writes continue, and the replica rejoins when it has space."""
     await client.init_producer()
-    leader, follower, _ = await _replicas(client, PLAIN)
+    leader, follower, _ = await client.replicas(PLAIN)
     node = client.world.conditions.choice((leader, leader, follower))
     node.may_fail = True
     node.disk.set_free_bytes(0)
@@ -62,7 +56,7 @@ async def full_disk(client: Client) -> None:
 async def failed_follower(client: Client) -> None:
     """A follower's disk rejects writes to a segment. The record in flight is committed without it."""
     await client.init_producer()
-    node = (await _replicas(client, PLAIN))[1]
+    node = (await client.replicas(PLAIN))[1]
     node.may_fail = client.world.may_lose_data(node)
     node.disk.fail("write", path_suffix=f"plain-0/{0:020}.log", times=1 << 30, errno=errno.EIO)
     await _expect_writes(client, gap_s_max=2, duration_s=2.5)
@@ -71,7 +65,7 @@ async def failed_follower(client: Client) -> None:
 
 async def swapped_addresses(client: Client) -> None:
     """The leader's name leads to another broker for three seconds. No connection to that broker may be kept."""
-    swap_addresses(client.world, (await _replicas(client, PLAIN))[0], 3)
+    swap_addresses(client.world, (await client.replicas(PLAIN))[0], 3)
     await trio.sleep(3)
     await client.init_producer()
     await client.produce(PLAIN, [FILLER])
@@ -79,7 +73,7 @@ async def swapped_addresses(client: Client) -> None:
 
 async def unplugged_disk(client: Client) -> None:
     """A broker runs without its second log directory, replicates its partitions again, and gets the directory back."""
-    unplug_log_dir(client.world, (await _replicas(client, PLAIN))[0], 6)
+    unplug_log_dir(client.world, (await client.replicas(PLAIN))[0], 6)
     await trio.sleep(6.5)
 
 
@@ -87,7 +81,7 @@ async def long_absence(client: Client) -> None:
     """A replica misses a deletion and an abort for longer than `delete.retention.ms`. Neither record may return."""
     world, client.transactional_id = client.world, client.name
     await client.create(DELETING[0], configs=DELETING_CONFIGS)
-    away = (await _replicas(client, DELETING))[-1]
+    away = (await client.replicas(DELETING))[-1]
     await client.init_producer()
 
     async def write_fillers(rounds: int) -> None:
@@ -109,7 +103,7 @@ async def long_absence(client: Client) -> None:
     await write_fillers(10)
     away.is_held = False
     away.start()
-    nodes = await _replicas(client, DELETING)
+    nodes = await client.replicas(DELETING)
     while any(found := [await values_on(node) for node in nodes]):  # until every replica has removed the tombstone
         world.checks.expect(all(v in ([], [""], ["deleted", ""]) for v in found), f"records came back: {found}")
         await write_fillers(2)
@@ -119,7 +113,7 @@ async def recreated_topic(client: Client) -> None:
     """A topic is deleted and created again while a replica is away. That replica must not keep the old records."""
     world, at = client.world, (PASSING_TOPIC, 0)
     await client.create(PASSING_TOPIC)
-    away = world.conditions.choice(await _replicas(client, at))
+    away = world.conditions.choice(await client.replicas(at))
     await client.init_producer()
     await client.produce(at, ["old"] * world.conditions.choice((1, 2, 5)))
     away.is_held = True
@@ -136,7 +130,7 @@ async def recreated_topic(client: Client) -> None:
         await client.produce(at, ["new", "newer"])
         away.is_held = False
         away.start()
-        for node in await _replicas(client, at):
+        for node in await client.replicas(at):
             found = await client.read_all(at, node.node_id, 2)
             world.checks.expect(found == ["new", "newer"], f"{node.host} has {found} in the recreated topic")
 
@@ -157,7 +151,7 @@ async def replaced_coordinator(client: Client) -> None:
                 return await client.end_transaction(commit=True)
 
     await commit(1)
-    node = (await _replicas(client, ("__consumer_offsets", 0)))[0]
+    node = (await client.replicas(("__consumer_offsets", 0)))[0]
     ways = [way for other in world.nodes if other is not node for way in permutations((node.host, other.host))]
     repairs = [world.network.cut(*way) for way in ways]
     await commit(2)
@@ -188,7 +182,7 @@ async def deposed_leader(client: Client) -> None:
     """A diskless leader is cut off from the other nodes, but not from its producers or the store, which is slow."""
     world = client.world
     assert world.store is not None
-    node = (await _replicas(client, PLAIN))[0]
+    node = (await client.replicas(PLAIN))[0]
     process = node.process
     assert process is not None
     ways = [way for other in world.nodes if other is not node for way in permutations((node.host, other.host))]
@@ -209,7 +203,7 @@ async def deposed_leader(client: Client) -> None:
 async def crashed_eligible_replica(client: Client) -> None:
     """The ISR empties. The first eligible replica to return has lost power, so it must not become the leader."""
     await client.init_producer()
-    leader, crashed, lagging = await _replicas(client, PLAIN)
+    leader, crashed, lagging = await client.replicas(PLAIN)
     lagging.is_held = crashed.is_held = leader.is_held = True
     lagging.kill()
     for _ in range(5):
@@ -226,7 +220,7 @@ async def crashed_eligible_replica(client: Client) -> None:
 
 UNDRAWN_CONDITIONS: Final = {each.__name__: each for each in (deposed_leader, crashed_eligible_replica)}
 """No seed draws these. The first needs `--storage diskless`, and the second gets a separate controller."""
-COMPACTS: Final = {"long_absence": True, "failed_follower": False}
+COMPACTS: Final = {"long_absence": True, "failed_follower": False} | dict.fromkeys(DISK_CONDITIONS, False)
 """Whether the run compacts, for conditions that depend on it. Compacting runs roll their first segment early."""
 CONDITIONS: Final[dict[str, Callable[[Client], Awaitable[None]]]] = {
     each.__name__: each
@@ -234,4 +228,4 @@ CONDITIONS: Final[dict[str, Callable[[Client], Awaitable[None]]]] = {
         *(full_disk, failed_follower, swapped_addresses, unplugged_disk),
         *(long_absence, recreated_topic, replaced_coordinator, quiet_partitions),
     )
-}
+} | DISK_CONDITIONS

@@ -13,13 +13,13 @@ import trio
 from ottla._protocol.messages import add_raft_voter, describe_quorum
 from ottla._protocol.messages import alter_partition_reassignments as reassignments
 from ottla._protocol.messages import incremental_alter_configs as configs
-from ottla._protocol.messages.delete_records import DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic
 from ottla._protocol.messages.delete_topics import DeleteTopicsRequest
 from ottla._protocol.messages.elect_leaders import ElectLeadersRequest, TopicPartitions
 from ottla._protocol.messages.remove_raft_voter import RemoveRaftVoterRequest
 from ottla._protocol.versions import ApiKey
 from ottla.broker.config import ResourceType
 from ottla.errors import ErrorCode
+from tests.simulation.cluster import files
 from tests.simulation.cluster.checks import PASSING_TOPIC
 from tests.simulation.cluster.clients import SEGMENT_MS, At, Client
 from tests.simulation.cluster.network import CONTROLLER_PORT
@@ -41,21 +41,46 @@ def kill_while_writing(world: World, node: Node, _: float) -> None:
 
 def kill_all(world: World, _: Node, __: float) -> None:
     for node in world.nodes:
-        node.loses_power |= world.syncs_each_write and node.process is not None
+        node.loses_power |= world.is_synced and node.process is not None
         node.kill()
 
 
 def fail_power(world: World, node: Node, duration_s: float) -> None:
-    if world.syncs_each_write or world.may_lose_data(node):
+    if world.is_synced or world.may_lose_data(node):
         node.loses_power = True
     kill_while_writing(world, node, duration_s)
+
+
+def cut_power(world: World, node: Node, duration_s: float) -> None:
+    """Cut the power of any set of nodes: all at the same moment, or each in the middle of a write."""
+    if not world.is_synced:
+        fail_power(world, node, duration_s)
+        return
+    running = [node for node in world.nodes if node.process is not None]
+    is_simultaneous = world.random.random() < 0.5
+    for each in world.random.sample(running, world.random.randint(1, len(running))):
+        each.loses_power = True
+        (kill if is_simultaneous else kill_while_writing)(world, each, duration_s)
+
+
+def corrupt_files(world: World, node: Node, duration_s: float) -> None:
+    """End the one node that may lose data, and corrupt files before it returns.
+
+    Often the other nodes end too, so that it can return as a leader.
+    """
+    node = world.lossy_node(node)
+    node.corrupt_before_start = world.random.choice(CORRUPTERS)
+    end = world.random.choice((stop, stop, kill, fail_power))
+    for each in world.random.choice(([node], world.brokers)):
+        if each.process is not None:
+            end(world, each, duration_s)
 
 
 def replace_disk(world: World, node: Node, _: float) -> None:
     node = world.nodes[-1]
     if world.network.aliases:
         return  # a new node that is misrouted to the wrong controller assumes that it is misconfigured, and exits
-    if node.settings["process.roles"] == "broker" and not world.syncs_each_write and world.may_lose_data(node):
+    if node.settings["process.roles"] == "broker" and world.may_lose_data(node):
         node.kill()
         node.replace_disk()
 
@@ -107,7 +132,7 @@ def stall_disk(world: World, node: Node, duration_s: float) -> None:
 
 def fail_disk(world: World, node: Node, duration_s: float) -> None:
     """Inject I/O errors. The controller counts a failed log as lost if its broker restarts before recovery."""
-    if world.syncs_each_write or world.may_lose_data(node):
+    if world.is_synced or world.may_lose_data(node):
         node.may_fail = True
         node.disk.fail(world.random.choice(("write", "sync")), path_suffix=".log", times=2, errno=errno.EIO)
         world.loop.after(duration_s, node.disk.heal)
@@ -115,7 +140,7 @@ def fail_disk(world: World, node: Node, duration_s: float) -> None:
 
 def lose_writes_at_sync(world: World, node: Node, duration_s: float) -> None:
     """Fail a partition's next sync, at a segment roll or shutdown, and drop the unwritten data."""
-    if world.syncs_each_write or world.may_lose_data(node):
+    if world.is_synced or world.may_lose_data(node):
         node.may_fail = node.drops_pages = True
         topic = world.random.choice(world.topics)
         for log_dir in node.log_dirs:
@@ -190,12 +215,7 @@ async def delete_records(client: Client) -> None:
         return
     at = "transactional" if client.world.loads else "plain", 0
     offset = max((place[2] for place, _ in client.world.history.read if place[:2] == at), default=0)
-    topic = DeleteRecordsTopic(name=at[0], partitions=(DeleteRecordsPartition(partition_index=0, offset=offset),))
-    request = DeleteRecordsRequest(topics=(topic,), timeout_ms=1_500)
-    deleted_below = client.world.checks.deleted_below
-    deleted_below[at] = max(offset, deleted_below.get(at, 0))
-    # A new leader rejects an offset above its high watermark, as in Kafka.
-    await client.request(at, ApiKey.DELETE_RECORDS, 2, request, lambda response: response)
+    await client.delete_records(at, offset)
 
 
 async def remove_and_add_a_voter(client: Client) -> None:
@@ -217,14 +237,17 @@ async def remove_and_add_a_voter(client: Client) -> None:
     await client.request(None, ApiKey.ADD_RAFT_VOTER, 0, request, accepted=rejections)
 
 
+CORRUPTERS: Final = (*[files.corrupt_partitions] * 4, *[files.corrupt_checkpoint] * 2, files.corrupt_metadata)
 FAULTS: Final[tuple[Callable[[World, Node, float], None], ...]] = (
-    *(kill, kill, kill_while_writing, kill_all, fail_power, fail_power, replace_disk, stop, stop),
+    *(kill, kill, kill_while_writing, kill_all, fail_power, cut_power, replace_disk, stop, stop),
     *(freeze, keep_python_busy, keep_python_busy, isolate, isolate, cut_one_link, cut_one_link, reset_connections),
-    *(fill_disk, stall_disk, fail_disk, lose_writes_at_sync),
+    *(fill_disk, stall_disk, fail_disk, lose_writes_at_sync, corrupt_files, corrupt_files),
 )
 """Each fault takes the affected node and its duration in seconds."""
 DISK_FAULTS: Final = (stall_disk, stall_disk, fail_disk, lose_writes_at_sync, stop)
 """Faults that harsh runs inject more often. A shutdown syncs all logs."""
+POWER_FAULTS: Final = (cut_power, cut_power, kill_all, corrupt_files, corrupt_files, corrupt_files, stall_disk, isolate)
+"""The faults of `--power`."""
 RARE_FAULTS: Final = (swap_addresses, unplug_log_dir)
 """Faults that are added to the others, drawn from `World.conditions`."""
 OPERATIONS: Final = (

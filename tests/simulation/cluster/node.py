@@ -19,6 +19,7 @@ from ottla.broker import clock
 from ottla.broker import node as server
 from ottla.broker.config import InvalidConfig
 from ottla.broker.controller import quorum as quorum_runtime
+from ottla.broker.controller import voter_repair
 from ottla.broker.foreground import explain
 from ottla.broker.metadata import last_registration
 from ottla.broker.storage import partition_inventory, plane_lifecycle
@@ -55,6 +56,12 @@ class Node:
         """If set, a kill during a write is a power failure: it may occur before a failed sync is recorded."""
         self.process: ServerProcess | None = None
         self._repair: list[Callable[[], None]] = []
+        self.corrupt_before_start: Callable[[Node], None] | None = None
+        self.metadata_backup: tuple[str, bytes] | None = None
+        """A corrupted file of the metadata log. If the node cannot replace the log, an operator puts this back."""
+        self.corrupted: set[str] = set()
+        """The partitions' directories in which a file was corrupted, and "" for any other file."""
+        self.older_files: dict[str, bytes] = {}
 
     def replace_disk(self) -> None:
         """Replace the disk with an empty one."""
@@ -68,6 +75,9 @@ class Node:
             self.world.trace("start", self.host)
             while self._repair:
                 self._repair.pop()()
+            corrupt, self.corrupt_before_start = self.corrupt_before_start, None
+            if corrupt is not None:
+                corrupt(self)
             self.process = ServerProcess(self)
             self.world.loop.processes.append(self.process)
             self.world.nursery.start_soon(self.process.run)
@@ -109,9 +119,13 @@ class ServerProcess(Process):
             async with trio.open_nursery() as self._nursery:
                 await self._nursery.start(self._serve)
                 self.is_ready = True
+                self.node.metadata_backup = None
         except BaseException as error:
             if self.node.may_be_rejected and isinstance(server.unwrap_error(error), InvalidConfig):
                 self.node.is_held = True
+            elif self.node.metadata_backup is not None and not self.is_ready and explain(error):
+                self.node.disk.corrupt(*self.node.metadata_backup)
+                self.node.metadata_backup = None
             elif not (self.node.may_fail and _is_of_the_disk(error) and explain(error)):
                 self.node.world.fail(server.unwrap_error(error))
             self.node.world.trace("failed", self.host, repr(server.unwrap_error(error)))
@@ -219,6 +233,7 @@ def replace_the_machine(world: World) -> None:
         (trio, "open_tcp_stream", world.network.open_tcp_stream),
         (server, "open_listener", world.network.open_listener),
         (server, "lock_directory", _unlocked),
+        (voter_repair, "set_aside", _discard_files),
         (os, "fsync", lambda _: None),
         (last_registration, "_boot_id", lambda: f"boot {current().node.boots}"),
         (partition_inventory, "_read_text", lambda path: current().node.disk.read_file(str(path)).decode()),
@@ -232,6 +247,14 @@ def replace_the_machine(world: World) -> None:
     for owner, name, value in replaced:
         assert hasattr(owner, name), name
         setattr(owner, name, value)
+
+
+def _discard_files(directory: Path) -> None:
+    node = current().node
+    node.metadata_backup = None
+    for path in node.disk.paths():
+        if Path(path).parent == directory:
+            node.disk.corrupt(path, None)
 
 
 def _unlocked(_: str) -> contextlib.ExitStack:

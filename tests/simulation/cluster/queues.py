@@ -132,8 +132,8 @@ class QueueWorld(World):
         dead = {(entry[2] or b"").decode() for entry in self.checks.committed[DEAD_LETTERS, 0].values()}
         return self.jobs - self.completed - dead
 
-    def _stalled(self) -> str:
-        return f"no progress after healing, with the unfinished jobs {sorted(self.unfinished())[:5]}"
+    def _stalled(self, when: str) -> str:
+        return f"{super()._stalled(when)}, with the unfinished jobs {sorted(self.unfinished())[:5]}"
 
     # Invariants
 

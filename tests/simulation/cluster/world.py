@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import enum
 import hashlib
 import itertools
 import logging
@@ -18,10 +19,11 @@ from ottla._common.logs import LogFormatter
 from ottla._protocol.messages.metadata import MetadataRequest
 from ottla._protocol.versions import ApiKey
 from tests.kit.faults.history import History, anomalies
-from tests.simulation.cluster import clients, store
+from tests.simulation.cluster import clients, files, store
 from tests.simulation.cluster.checks import PASSING_TOPIC, Checks
 from tests.simulation.cluster.clients import PARTITIONS, At, Client
 from tests.simulation.cluster.conditions import COMPACTS, CONDITIONS, UNDRAWN_CONDITIONS
+from tests.simulation.cluster.disk_conditions import DISK_CONDITIONS
 from tests.simulation.cluster.faults import DISK_FAULTS, FAULTS, OPERATIONS, RARE_FAULTS, elect_uncleanly
 from tests.simulation.cluster.loop import PROCESS, Loop
 from tests.simulation.cluster.network import CONTROLLER_PORT, Network
@@ -66,10 +68,23 @@ COMPACTING: Final = {
 """Some runs compact all topics, so replicas copy logs with gaps, and coordinators load them."""
 
 
+class Syncing(enum.Enum):
+    """Which topics are synced before a record is committed."""
+
+    ALL = enum.auto()
+    SOME = enum.auto()
+    """All but the first topic of the workloads."""
+    NONE = enum.auto()
+
+
+SYNCING: Final = (*[Syncing.ALL] * 4, Syncing.SOME, Syncing.NONE)
+
+
 class World(logging.Handler):
     """`digest` is a hash of every byte that crossed the network, and of when it did."""
 
     operations: Sequence[Callable[[Client], Awaitable[None]]] = OPERATIONS
+    faults: Sequence[Fault] = FAULTS
     fault_counts: Sequence[int] = (2, 3, 4, 6, 10)
 
     def __init__(
@@ -111,14 +126,18 @@ class World(logging.Handler):
         self._is_harsh = is_harsh
         self._is_verbose = is_verbose
         self._lossy: Node | None = None
-        self.syncs_each_write = self.random.random() < 0.25
+        syncing = self.random.choice(SYNCING)
+        self._syncing = Syncing.ALL if self._condition in DISK_CONDITIONS else syncing
+        self.is_synced = self._syncing is Syncing.ALL
         """If set, all nodes may lose power, even at the same time."""
         self.compacts = COMPACTS.get(self._condition or "", self.random.random() < (0.6 if is_harsh else 0.3))
         self.loads = [load for load in LOADS if self.random.random() < (0.6 if is_harsh else 0.35)]
         self.commits_offsets = seed % 3 != 0
         self.topics = ["plain", *(load for load in self.loads if load != "taken")]
         shape = self.random.choice(SHAPES)
-        roles = dict(enumerate(SEPARATE_CONTROLLER if self._condition == "crashed_eligible_replica" else shape, 1))
+        if self._condition == "crashed_eligible_replica" or self._condition in DISK_CONDITIONS:
+            shape = SEPARATE_CONTROLLER
+        roles = dict(enumerate(shape, 1))
         voters = ",".join(f"{n}@node{n}:{CONTROLLER_PORT}" for n, role in roles.items() if "controller" in role)
         snapshot_bytes = str(self.random.choice((2_000, 1 << 20)))
         lag_ms = str(self.random.choice((1_500, 1_500, 30_000)))
@@ -135,7 +154,7 @@ class World(logging.Handler):
                 "log.dirs": ",".join(str(directory / f"{node_id}{suffix}") for suffix in suffixes),
                 "metadata.log.max.record.bytes.between.snapshots": snapshot_bytes,
                 "replica.lag.time.max.ms": lag_ms,
-            } | ({"log.flush.interval.messages": "1"} if self.syncs_each_write else {})
+            } | ({"ottla.sync.enable": "false"} if self._syncing is Syncing.NONE else {})
             if seed % 4 == 3:  # `DataPlane.step` runs the threads' iterations one after another
                 settings["num.network.threads"] = "4"
             if storage:
@@ -175,8 +194,12 @@ class World(logging.Handler):
 
     def may_lose_data(self, node: Node) -> bool:
         """At most one node may lose data. With `min.insync.replicas=2` Kafka guarantees nothing if a second does."""
-        self._lossy = self._lossy or node
-        return self._lossy is node or self.storage == "diskless"
+        return self.lossy_node(node) is node or self.storage == "diskless"
+
+    def lossy_node(self, candidate: Node) -> Node:
+        """Return the node that may lose data, which is the first one that was proposed."""
+        self._lossy = self._lossy or candidate
+        return self._lossy
 
     def on_death(self, node: Node) -> None:
         self.loop.after(self.random.choice((0.05, 0.3, 1, 3, 5)), node.start)
@@ -213,13 +236,15 @@ class World(logging.Handler):
         await Client(self, "judge").run(self._judge)
 
     async def _create_topics(self, client: Client) -> None:
+        if self._syncing is Syncing.SOME:
+            await client.create(self.topics[0], is_synced=False)
         await client.create(*self.topics)
         self.cluster_id = (await client.request(None, ApiKey.METADATA, 9, MetadataRequest(topics=()))).cluster_id
 
     async def _live_through(self, client: Client, condition: str) -> None:
         self.trace("CONDITION", condition)
         is_over = False
-        self._deadline(f"no progress under {condition}", lambda: is_over)
+        self.loop.after(HEALING_S, lambda: self.checks.expect(is_over, self._stalled(f"under {condition}")))
         await (CONDITIONS | UNDRAWN_CONDITIONS)[condition](client)
         await self.wait_whole(client)
         is_over = True
@@ -229,7 +254,7 @@ class World(logging.Handler):
 
     def _draw_faults(self) -> list[Fault]:
         # Choosing from a small set makes the same faults repeat.
-        faults = self.random.sample(FAULTS, self.random.choice((4, 8, len(FAULTS))))
+        faults = self.random.sample(self.faults, self.random.choice((4, 8, len(self.faults))))
         return [*faults, *DISK_FAULTS * self._is_harsh, *store.STORE_FAULTS * bool(self.storage)]
 
     async def _write_during_faults(self) -> None:
@@ -250,6 +275,9 @@ class World(logging.Handler):
         """Inject faults and start operations, and then let the cluster heal."""
         random = self.random
         self.network.is_calm = False
+        for node in self.nodes:
+            if not node.disk.is_down:
+                files.back_up(node)
         count = random.choice(self.fault_counts) + 6 * self._is_harsh
         # Halve the faults after an extra scenario, so that all runs take about equally long.
         for _ in range(count if self._condition is None else count // 2):
@@ -269,10 +297,10 @@ class World(logging.Handler):
             await trio.sleep(random.choice((0, 0.01, 0.1, 0.5, 1, 2, 3)))
         self.trace("healing")
         self.network.is_calm, self.is_writing = True, False
-        self.loop.after(HEALING_S, lambda: self.checks.expect(False, self._stalled()))
+        self.loop.after(HEALING_S, lambda: self.checks.expect(False, self._stalled("after healing")))
 
-    def _stalled(self) -> str:
-        return "no progress after healing"
+    def _stalled(self, when: str) -> str:
+        return f"no progress {when}" + (f": {self.checks.unrepaired}" if self.checks.unrepaired else "")
 
     async def _judge(self, client: Client) -> None:
         """Check that every replica gets in sync and serves what the clients observed."""
@@ -295,7 +323,8 @@ class World(logging.Handler):
     async def wait_whole(self, client: Client, *, is_idle: bool = False) -> dict[At, tuple[int, ...]]:
         """Return the replicas of all partitions, once all nodes serve with all their directories and are in sync.
 
-        With `is_idle`, each replica must also have been compared with the whole committed log.
+        With `is_idle`, each replica must also have been compared with the whole committed log, and its files must
+        hold that.
         """
         while not (replicas := await self._replicas_if_whole(client, is_idle=is_idle)):
             await client.rest(0.4)
@@ -326,4 +355,12 @@ class World(logging.Handler):
                 ):
                     return {}
                 replicas[at] = partition.replica_nodes
-        return replicas
+        return replicas if not is_idle or self._are_stored(replicas) else {}
+
+    def _are_stored(self, replicas: dict[At, tuple[int, ...]]) -> bool:
+        return all(
+            self.checks.is_stored(self.nodes[node_id - 1], at)
+            for at, node_ids in replicas.items()
+            for node_id in node_ids
+            if at[0] != PASSING_TOPIC
+        )

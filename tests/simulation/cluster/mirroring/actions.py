@@ -37,7 +37,7 @@ TOPICS: Final = {
     PLAIN[0]: {"segment.ms": "1500"},
     TRANSACTIONAL[0]: {},
     COMPACTED[0]: {"cleanup.policy": "compact", "segment.ms": "700", "min.cleanable.dirty.ratio": "0.01"},
-    UNSTABLE[0]: {"flush.messages": "1000000"},
+    UNSTABLE[0]: {"ottla.sync.enable": "false"},
 }
 FAULTS: Final = (
     *(faults.kill, faults.kill_while_writing, faults.stop, faults.freeze, faults.keep_python_busy),

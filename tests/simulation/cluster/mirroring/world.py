@@ -43,13 +43,13 @@ OWN_SETTINGS: Final = {
     "log.cleaner.backoff.ms": "700",
     "log.cleaner.dedupe.buffer.size": str(1 << 20),
 }
-SOURCE_SETTINGS: Final = {"log.flush.interval.messages": "1", "log.retention.check.interval.ms": "2000"}
+SOURCE_SETTINGS: Final = {"log.retention.check.interval.ms": "2000"}
 
 
 class Cluster:
     """The source or the target, whose first node is the controller. Its nodes and clients take it for the world."""
 
-    syncs_each_write = False
+    is_synced = False
 
     def __init__(self, world: MirrorWorld, ids: range, settings: dict[str, str], on_step: Callable[..., None]) -> None:
         self.root = world

@@ -34,7 +34,6 @@ OWN_SETTINGS: Final = {
     "transaction.state.log.replication.factor": "1",
     "transaction.state.log.min.isr": "1",
     "replica.lag.time.max.ms": "1500",
-    "log.flush.interval.messages": "1",
     "log.cleaner.backoff.ms": "700",
     "log.cleaner.dedupe.buffer.size": str(1 << 20),
     "log.retention.check.interval.ms": "1000",
@@ -110,7 +109,7 @@ class Cluster:
 class OperatedWorld(logging.Handler):
     """Has the attributes of `World` that nodes, clients and faults use."""
 
-    syncs_each_write = True
+    is_synced = True
 
     def __init__(self, seed: int, directory: Path, *, is_verbose: bool, end: Callable[[str | None], NoReturn]) -> None:
         super().__init__()
