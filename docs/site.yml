@@ -57,6 +57,7 @@ nav:
           - Console: console.md
           - Sizing: sizing.md
           - Repair of damaged replicas: repair.md
+          - Durability: durability.md
           - Backup and restore: backup.md
           - Object storage: object-storage.md
           - Rebalancing: rebalancing.md
