@@ -77,7 +77,7 @@ quick: $(NATIVE) $(TEST_DEPS) $(CHECK_DEPS)
 
 # Tests that need a running server are in folders named `integration`.
 QUICK_TESTS := --ignore-glob '*/integration' --ignore-glob '*_properties.py' \
-  $(addprefix tests/,auth bench broker cli client common config connect console offline protocol registry schemas)
+  $(addprefix tests/,auth bench broker cli client columns common config connect console offline protocol registry schemas)
 # With the whole workspace Cargo picks the same features as for the extension, and reuses that build.
 CARGO_TEST := cargo test --quiet --profile quick --workspace
 
@@ -160,7 +160,7 @@ check-wheel: wheel $(TEST_DEPS) $(PYTHONS:%=.tools/python-%/bin/python)
 # `make test-wheel-3.12 WHEEL_TESTS=tests/broker` chooses another Python and other tests. SLOW=1 works here too.
 WHEEL_TESTS ?= tests/cli tests/client tests/frameworks tests/streams
 # These run on the oldest Python, for which pyiceberg has a wheel.
-TABLE_TESTS := tests/client/integration/test_arrow.py tests/schemas/integration/test_tables.py tests/connect/test_iceberg.py
+TABLE_TESTS := tests/client/integration/test_arrow.py tests/sql/integration/test_tables.py tests/connect/test_iceberg.py
 test-wheel: test-wheel-$(lastword $(PYTHONS))
 	@$(MAKE) --no-print-directory test-wheel-$(firstword $(PYTHONS)) WHEEL_TESTS="$(TABLE_TESTS)" TEST_WORKERS=2
 	@$(MAKE) --no-print-directory test-frameworks

@@ -79,9 +79,9 @@ def _timed(what: str, count: int, process: Callable[[], int]) -> Figures:
 def sql(bench: Bench) -> Sides:
     import duckdb
 
-    from ottla._schemas.lookup import Schemas
-    from ottla.offline.decoded import BadRecords
-    from ottla.offline.sql import Session
+    from ottla._schemas.registry.lookup import Schemas
+    from ottla.sql.decoded import BadRecords
+    from ottla.sql.session import Session
 
     count, servers, registry, topic, file = _orders(bench)
 

@@ -67,7 +67,7 @@ def pages() -> Pages:
         "serializers": ("Serializers", "ottla.client.serializers", [_module("ottla.client.serializers")]),
         "lowlevel": ("Low-level client", "ottla.client.lowlevel", [_module("ottla.client.lowlevel")]),
         "errors": ("Errors", "ottla.errors", _objects("ottla.errors", [*exceptions, "ErrorCode"])),
-        "scan": ("Topics as tables", "ottla", ["::: ottla.scan", "::: ottla.offline.scan.Scan"]),
+        "scan": ("Topics as tables", "ottla", ["::: ottla.scan", "::: ottla.sql.scan.Scan"]),
         "testing": ("Embedded brokers", "ottla.testing", [f"::: {name}" for name in testing]),
         "streams-dsl": ("Streams DSL", "ottla.streams", _objects("ottla.streams", dsl)),
         "streams": ("Streams applications", "ottla.streams", _objects("ottla.streams", application)),

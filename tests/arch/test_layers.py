@@ -15,6 +15,7 @@ import pytest
 ROOT = Path(__file__).parents[2]
 PACKAGE = ROOT / "python" / "ottla"
 NATIVE_USERS = {
+    "_columns",
     "_common",
     "_protocol",
     "_schemas",
@@ -23,6 +24,7 @@ NATIVE_USERS = {
     "connect",
     "migrate",
     "offline",
+    "sql",
     "streams",
     "testing",
 }
@@ -121,6 +123,7 @@ def test_the_top_level_shows_the_products() -> None:
         "offline",
         "project",
         "registry",
+        "sql",
         "streams",
         "testing",
     }

@@ -14,9 +14,9 @@ import pydantic
 import pytest
 
 import ottla
-from ottla._schemas.captured import is_unavailable
+from ottla._schemas.classes.captured import is_unavailable
 from ottla._schemas.logical import UNAVAILABLE
-from ottla._schemas.lookup import Schemas
+from ottla._schemas.registry.lookup import Schemas
 from ottla.client import Change, Topic
 from ottla.client.lowlevel import Binder
 from ottla.connect.api import BOOLEAN, BYTES, DECIMAL, FLOAT64, INT32, INT64, STRING, array, map_of

@@ -23,7 +23,7 @@ from joserfc import jwt
 from joserfc.jwk import ECKey
 
 from ottla._config.properties import format_properties
-from ottla._schemas.protobuf_codec import ProtobufCodec
+from ottla._schemas.formats.protobuf_codec import ProtobufCodec
 from ottla.client import serializers
 from ottla.testing.broker import EmbeddedBroker
 from tests.kit.certificates import Authority

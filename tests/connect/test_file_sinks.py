@@ -16,7 +16,7 @@ from typing import Any
 import polars
 import pytest
 
-from ottla._schemas.cells import Budget
+from ottla._columns.cells import Budget
 from ottla.connect import api
 from ottla.connect.connectors.changes.types import named
 from ottla.connect.connectors.files.commits import Commits

@@ -12,8 +12,8 @@ from unittest.mock import Mock
 import pytest
 
 from ottla._schemas import types
-from ottla._schemas.core import Request
-from ottla._schemas.framing import with_id
+from ottla._schemas.registry.core import Request
+from ottla._schemas.registry.framing import with_id
 from ottla._schemas.types import ANY, Type
 from ottla.connect.api import DataError
 from ottla.connect.auto_converter import AutoConfig, AutoConverter
@@ -92,7 +92,7 @@ def registry(monkeypatch: pytest.MonkeyPatch) -> list[dict[str, Any]]:
         schemas.append(json.loads(request.body))
         return 200, json.dumps({"id": len(schemas) - 1}).encode()
 
-    monkeypatch.setattr("ottla._schemas.client._send", send)
+    monkeypatch.setattr("ottla._schemas.registry.client._send", send)
     return schemas
 
 

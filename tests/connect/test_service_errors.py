@@ -14,7 +14,7 @@ from ottla.connect.runtime.tolerance import Tolerance, ToleranceExceeded
 
 @pytest.mark.parametrize("response", [(401, b'{"error_code": 401}'), (404, b"a proxy"), (503, b""), OSError("refused")])
 def test_no_record_is_skipped(response: object, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("ottla._schemas.client._send", lambda *_: response)
+    monkeypatch.setattr("ottla._schemas.registry.client._send", lambda *_: response)
     converter = configured("AvroConverter", "converter", {"schema.registry.url": "http://127.0.0.1:1"})
     with pytest.raises(ServiceError) as failure:
         converter.from_bytes("t", b"\0\0\0\0\1\2")

@@ -11,7 +11,7 @@ import pydantic
 import pytest
 
 from ottla._schemas.keys import identity, key_change, shape_of
-from ottla._schemas.subjects import subject_for, topic_of
+from ottla._schemas.registry.subjects import subject_for, topic_of
 from ottla._schemas.types import Field, Type
 
 

@@ -12,7 +12,7 @@ import httpx
 import pydantic
 import pytest
 
-from ottla._schemas.subjects import topic_of
+from ottla._schemas.registry.subjects import topic_of
 from ottla.client import serializers, sync
 from ottla.client.lowlevel import partition_for
 from ottla.streams import (

@@ -16,10 +16,10 @@ from psycopg.types.json import set_json_loads
 
 from ottla.connect import api
 from ottla.connect.runtime.sink import Context
+from tests.columns.judge.cases import Case
+from tests.columns.judge.test_readers import Pairs, Reader, Setup, cases_of, judge, loads, through_sink
 from tests.kit.commands import Ottla, ottla  # noqa: F401
 from tests.kit.sinks import PARTITION, records_of
-from tests.schemas.judge.cases import Case
-from tests.schemas.judge.test_readers import Pairs, Reader, Setup, cases_of, judge, loads, through_sink
 from tests.systems.databases import PostgreSql
 from tests.systems.pipes import connector
 

@@ -13,9 +13,9 @@ import pytest
 from psycopg.rows import dict_row
 from psycopg.types.json import set_json_loads
 
+from tests.columns.judge.cases import Case
+from tests.columns.judge.test_readers import Pairs, Reader, Setup, cases_of, judge, loads, through_sink
 from tests.kit.commands import Ottla, ottla  # noqa: F401
-from tests.schemas.judge.cases import Case
-from tests.schemas.judge.test_readers import Pairs, Reader, Setup, cases_of, judge, loads, through_sink
 from tests.systems.databases import PostgreSql
 
 pytestmark = pytest.mark.systems

@@ -145,12 +145,12 @@ KERBEROS_CLIENT = "from ottla.client import Admin; Admin('k:1', security_protoco
 TABLES_SYNC = "ottla tables sync t --location table --until-end -b {servers}"
 EXTRAS = {
     "arrow": Extra(
-        "client._consumer.arrow _schemas.arrow _schemas.batches _schemas.stored offline.decoded",
+        "_columns.records _columns.arrow _columns.batches _columns.stored sql.decoded",
         python("import ottla; ottla.scan('t', servers='{servers}').to_arrow()"),
         program("arrow_columns.py"),
     ),
     "avro": Extra(
-        "_schemas.avro_codec",
+        "_schemas.formats.avro_codec",
         python("from ottla.client import serializers; serializers.avro('http://r', '\"int\"')"),
         program("typed_topics.py avro"),
     ),
@@ -160,7 +160,8 @@ EXTRAS = {
     "celery": Extra("celery", python("import ottla.celery"), program("celery_task.py {servers}")),
     "connect": Extra(
         "connect.runtime connect.convert connect.schema_converters connect.connectors.monitoring.otlp "
-        "connect.auto_converter _schemas.protobuf _schemas.protobuf_imports _schemas.protobuf_types testing.sinks",
+        "connect.auto_converter _schemas.formats.protobuf _schemas.formats.protobuf_imports "
+        "_schemas.formats.protobuf_types testing.sinks",
         "ottla connect run lines.yaml --port 0 -b {servers}",
         copy_a_topic_to_a_file,
     ),
@@ -211,7 +212,7 @@ EXTRAS = {
     "registry": Extra("registry", "ottla registry --port 0 -b {servers}", register_schemas),
     "s3": sink("S3Sink", "connect.connectors.files.s3 _objects.cloud", {"s3.bucket.name": "lake", "format": "parquet"}),
     "schemas": Extra(
-        "_schemas.json_codec _schemas.protobuf_codec _schemas.protobuf_plans",
+        "_schemas.formats.json_codec _schemas.formats.protobuf_codec _schemas.formats.protobuf_plans",
         python("from ottla.client import serializers; serializers.registered('http://r')"),
         program("typed_topics.py avro protobuf json_schema"),
     ),
@@ -221,7 +222,7 @@ EXTRAS = {
         program("state_snapshot.py"),
     ),
     "sql": Extra(
-        "offline.sql offline.pushdown", "ottla sql 'select count(*) from t' -b {servers}", program("sql_query.py")
+        "sql.session sql.pushdown", "ottla sql 'select count(*) from t' -b {servers}", program("sql_query.py")
     ),
 }
 FILES = {

@@ -1,9 +1,9 @@
-"""The part of `ottla._native` that runs the plans of `ottla._schemas.plan`, for Avro and Protobuf."""
+"""The part of `ottla._native` that runs the plans of `ottla._schemas.formats.plan`, for Avro and Protobuf."""
 
 from collections.abc import Callable, Sequence
 from typing import Any, final
 
-from ottla._schemas.plan import Node
+from ottla._schemas.formats.plan import Node
 
 @final
 class PlanReader:

@@ -1,1 +1,1 @@
-"""The schema registry client, Confluent's wire format, and the codecs for Avro, Protobuf and JSON Schema."""
+"""The one type model of schemas. Its packages translate between it and a registry, the formats and Python classes."""

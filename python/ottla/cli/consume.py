@@ -16,8 +16,8 @@ import typer
 
 from ottla._common.durations import milliseconds
 from ottla._common.extras import MissingExtra
-from ottla._schemas.framing import has_schema_id, is_framed, taking_ids
-from ottla._schemas.subjects import subject_for
+from ottla._schemas.registry.framing import has_schema_id, is_framed, taking_ids
+from ottla._schemas.registry.subjects import subject_for
 from ottla.cli.clients import (
     REACH_TIMEOUT_MS,
     chosen_partitions,
@@ -44,7 +44,7 @@ from ottla.client import Consumer, ConsumerRecord, DecodeError, TopicPartition
 from ottla.errors import ErrorCode, KafkaError
 
 if TYPE_CHECKING:
-    from ottla._schemas.lookup import Schemas
+    from ottla._schemas.registry.lookup import Schemas
 
 app = typer.Typer(add_completion=False)
 WAITING_NOTICE = "Waiting for new records; --from-beginning shows old ones, too. Ctrl-C ends."

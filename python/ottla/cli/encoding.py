@@ -8,9 +8,9 @@ from typing import Final
 
 import typer
 
-from ottla._schemas.framing import with_id
-from ottla._schemas.lookup import Schemas
-from ottla._schemas.subjects import subject_for
+from ottla._schemas.registry.framing import with_id
+from ottla._schemas.registry.lookup import Schemas
+from ottla._schemas.registry.subjects import subject_for
 from ottla.errors import ErrorCode, KafkaError
 
 FORMATS: Final = {".avsc": "AVRO", ".proto": "PROTOBUF", ".json": "JSON"}

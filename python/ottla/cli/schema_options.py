@@ -9,11 +9,11 @@ from typing import TYPE_CHECKING, Annotated, Any, Final, Literal
 import anyio
 import typer
 
-from ottla._schemas.framing import has_schema_id
+from ottla._schemas.registry.framing import has_schema_id
 from ottla.errors import ErrorCode, KafkaError
 
 if TYPE_CHECKING:
-    from ottla._schemas.lookup import Schemas
+    from ottla._schemas.registry.lookup import Schemas
     from ottla.client import ConsumerRecord
     from ottla.client.lowlevel import Network
 
@@ -46,7 +46,7 @@ def open_registry(url: str | None, servers: str) -> Schemas | None:
 
     if url == "" or (service := load_client_config().registry(url, servers=servers)) is None:
         return None
-    from ottla._schemas.lookup import Schemas
+    from ottla._schemas.registry.lookup import Schemas
 
     try:
         return Schemas(service.url, service.settings, note=service.note)

@@ -33,7 +33,7 @@ from ottla.client import DecodeError
 from ottla.errors import ErrorCode, KafkaError
 
 if TYPE_CHECKING:
-    from ottla.offline.sql import Result
+    from ottla.sql.session import Result
 
 app = typer.Typer(add_completion=False)
 FORMATS: Final = ("table", "json", "jsonl", "csv", "parquet")
@@ -70,8 +70,8 @@ def sql(
     if form == "parquet" and output is None and sys.stdout.isatty():
         raise typer.BadParameter("Parquet is binary: pass --output FILE, or redirect standard output")
     with needs_extra("sql", "ottla sql"):
-        from ottla.offline.decoded import BadRecords
-        from ottla.offline.sql import Session
+        from ottla.sql.decoded import BadRecords
+        from ottla.sql.session import Session
     schemas = open_registry(registry, bootstrap_server)
     check = reject_schema_ids if schemas is None and registry is None else None
     text, client = sys.stdin.read() if query == "-" else query, {"servers": bootstrap_server}
@@ -127,7 +127,7 @@ def _unique(names: list[str]) -> list[str]:
 
 def _write(result: Result, form: str, out: BinaryIO) -> None:
     from ottla._schemas.values import to_json
-    from ottla.offline.sql import cell_text
+    from ottla.sql.session import cell_text
 
     names = _unique(result.columns)
     if form == "parquet":
@@ -159,7 +159,7 @@ def _write(result: Result, form: str, out: BinaryIO) -> None:
 
 
 def _write_table(result: Result, out: BinaryIO) -> None:
-    from ottla.offline.sql import cell_text
+    from ottla.sql.session import cell_text
 
     rows, names = list(islice(result.rows(), TABLE_ROWS_MAX + 1)), result.columns
     if result.is_plan:

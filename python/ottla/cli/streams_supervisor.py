@@ -24,7 +24,7 @@ from typing import Final
 
 from ottla._common.extras import MissingExtra
 from ottla._common.logs import configure_logging
-from ottla._schemas.core import RequestRejected
+from ottla._schemas.registry.core import RequestRejected
 from ottla.errors import AuthenticationError, AuthorizationError, KafkaError
 from ottla.streams import Streams, StreamsError, Topology, TopologyError
 

@@ -8,8 +8,8 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Generic, Literal, TypeVar
 
 if TYPE_CHECKING:
-    from ottla._schemas.lookup import Schemas
-    from ottla._schemas.models import Model
+    from ottla._schemas.classes.models import Model
+    from ottla._schemas.registry.lookup import Schemas
     from ottla._schemas.types import Type
 
 Row = TypeVar("Row")
@@ -42,7 +42,7 @@ class Change(Generic[Row]):
 
 def change_functions(model: Model, schemas: Callable[[], Schemas], *, only_rows: bool) -> Functions:
     """Return the serializer, which writes the envelope as JSON without schemas, and the deserializer."""
-    from ottla._schemas.captured import reader
+    from ottla._schemas.classes.captured import reader
     from ottla._schemas.keys import fields_of
     from ottla._schemas.values import to_json
 
@@ -63,7 +63,7 @@ def change_functions(model: Model, schemas: Callable[[], Schemas], *, only_rows:
 
 
 def _plan(model: Model, only_rows: bool, written: Type | None) -> Callable[[Any], Any]:
-    from ottla._schemas.captured import converter, is_unavailable, part_of
+    from ottla._schemas.classes.captured import converter, is_unavailable, part_of
 
     convert = converter(part_of(written, "after"), model)
 
@@ -115,7 +115,7 @@ def _plan(model: Model, only_rows: bool, written: Type | None) -> Callable[[Any]
 
 def key_functions(model: Model, schemas: Callable[[], Schemas]) -> Functions:
     """Return the functions for a captured table's keys. Equal keys are written as equal JSON objects."""
-    from ottla._schemas.captured import key_plan, reader
+    from ottla._schemas.classes.captured import key_plan, reader
     from ottla._schemas.keys import identity
 
     is_column = model.kind is not dict and model.type.kind != "record"

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, TypeVar
 
-from ottla._schemas.pending import DEFERS, LOOKUP_TIMEOUT_S, SchemaPending
+from ottla._schemas.registry.pending import DEFERS, LOOKUP_TIMEOUT_S, SchemaPending
 from ottla.client._network.signal import Event
 
 T = TypeVar("T")

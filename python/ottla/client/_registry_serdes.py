@@ -9,14 +9,14 @@ from functools import partial
 from typing import Any, TypeVar
 
 from ottla._native import SchemaReader
-from ottla._schemas.adapters import adapter_of
-from ottla._schemas.codec import Codec, Write
-from ottla._schemas.framing import SchemaId, split_id, taking_ids, with_id
-from ottla._schemas.history import is_reused
+from ottla._schemas.classes.adapters import adapter_of
+from ottla._schemas.classes.models import Model
+from ottla._schemas.formats.codec import Codec, Write
+from ottla._schemas.formats.plan import Source, reader_of
 from ottla._schemas.logical import JSON_NAME
-from ottla._schemas.lookup import CACHED_MAX, Schemas
-from ottla._schemas.models import Model
-from ottla._schemas.plan import Source, reader_of
+from ottla._schemas.registry.framing import SchemaId, split_id, taking_ids, with_id
+from ottla._schemas.registry.history import is_reused
+from ottla._schemas.registry.lookup import CACHED_MAX, Schemas
 
 F = TypeVar("F")
 Writer = Callable[[Codec, bytes], Write]
@@ -101,7 +101,7 @@ def _deserializer(schemas: Schemas, reader: Reader) -> Deserialize:
         schema_id, payload = split_id(data)
         path, start = tuple[int, ...](), len(data) - len(payload)
         if schemas.codec(schema_id).format == "PROTOBUF":
-            from ottla._schemas.protobuf import read_indexes
+            from ottla._schemas.formats.protobuf import read_indexes
 
             path, length = read_indexes(payload)
             start += length
@@ -158,13 +158,13 @@ def _writer(source: Source) -> Writer:
 def _text(model: Model, kind: str) -> str:
     model.check_unions(names_branches=kind == "AVRO")
     if kind == "AVRO":
-        from ottla._schemas.avro_codec import to_avro
+        from ottla._schemas.formats.avro_codec import to_avro
 
         if JSON_NAME in (text := to_avro(model.type)) and model.parses_json:  # its other fields would be read as text
             raise TypeError(f"{model.name}: in Avro, use dict[str, Any] in place of pydantic.Json")
         return text
     if kind == "PROTOBUF":
-        from ottla._schemas.protobuf_codec import to_protobuf
+        from ottla._schemas.formats.protobuf_codec import to_protobuf
 
         return to_protobuf(model.type)
     return model.json_schema()
@@ -178,7 +178,7 @@ def _plain_reader(schemas: Schemas, text: str | None, id_: SchemaId, path: tuple
     written = codec.message_type(path)
     if (own := registered and registered.message_named(written.full_name)) is None:
         return codec.message_reader(path), None
-    from ottla._schemas.protobuf_plans import Reading
+    from ottla._schemas.formats.protobuf_plans import Reading
 
     read = reader_of("PROTOBUF", Reading(written.file.pool).message(own))
     return _reconciled(schemas, id_, written, own, read, checks_ranges=False)
@@ -186,7 +186,7 @@ def _plain_reader(schemas: Schemas, text: str | None, id_: SchemaId, path: tuple
 
 def _reconciled(schemas: Schemas, id_: SchemaId, written: Any, own: Any, read: Any, *, checks_ranges: bool) -> Steps:
     """Return the steps for a reader that takes a message of another version by its own field numbers."""
-    from ottla._schemas.protobuf import reconciler
+    from ottla._schemas.formats.protobuf import reconciler
 
     def is_other(old: Any, new: Any) -> bool:
         return is_reused(schemas.numbers(id_), old.containing_type.full_name, old.number, old.name, new.name, new)
@@ -216,8 +216,8 @@ def _generated(schemas: Schemas, kind: Any, subject: str | None, auto_register: 
     from google.protobuf.descriptor_pb2 import FileDescriptorProto
     from google.protobuf.message import DecodeError
 
-    from ottla._schemas.protobuf import write_indexes
-    from ottla._schemas.protobuf_imports import built_in
+    from ottla._schemas.formats.protobuf import write_indexes
+    from ottla._schemas.formats.protobuf_imports import built_in
 
     def register(file: Any, name: str, *, needs_version: bool = False) -> tuple[int, int | None]:
         references = [

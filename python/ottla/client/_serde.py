@@ -6,7 +6,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Generic, TypeVar
 
-from ottla._schemas.subjects import subject_for
+from ottla._schemas.registry.subjects import subject_for
 
 T = TypeVar("T")
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from typing import TYPE_CHECKING, Any, Generic, Protocol, Self, TypeVar, final, get_args, overload
 
-from ottla._schemas.subjects import subject_for
+from ottla._schemas.registry.subjects import subject_for
 from ottla.client._change import Change
 from ottla.client._topic_serdes import (
     Format,

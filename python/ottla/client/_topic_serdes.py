@@ -13,14 +13,14 @@ from uuid import UUID
 
 from ottla._common.extras import needs_extra
 from ottla._config.client_file import CLIENT_VARIABLES
-from ottla._schemas.pending import DEFERS, RegistryUnavailable
+from ottla._schemas.registry.pending import DEFERS, RegistryUnavailable
 from ottla.client._change import Change, change_functions, key_functions
 from ottla.client._serde import Serde
 from ottla.errors import InvalidClientConfig
 
 if TYPE_CHECKING:
-    from ottla._schemas.lookup import Schemas
-    from ottla._schemas.models import Model
+    from ottla._schemas.classes.models import Model
+    from ottla._schemas.registry.lookup import Schemas
     from ottla.client._environment import Service
 
 T = TypeVar("T")
@@ -69,7 +69,7 @@ class Binder:
         """Create a binder for the registry that `find` returns, once a serde needs it."""
 
         def connect() -> Schemas:
-            from ottla._schemas.lookup import Schemas
+            from ottla._schemas.registry.lookup import Schemas
 
             registry = find()
             return Schemas(registry.url, registry.settings, note=registry.note)
@@ -205,7 +205,7 @@ def row_type(kind: Any) -> Any:
 
 def model_of(kind: Any) -> Model:
     """Return the model of a declared type. Every `dict` is untyped."""
-    from ottla._schemas.models import Model
+    from ottla._schemas.classes.models import Model
 
     return Model(dict if get_origin(kind) is dict else kind)
 
@@ -241,7 +241,7 @@ def key_serde_of(kind: Any, format: Format | None, auto_register: bool) -> Serde
 
 def _json(kind: Any) -> Serde[Any]:
     from ottla._common import fast_json
-    from ottla._schemas.models import Model
+    from ottla._schemas.classes.models import Model
     from ottla._schemas.values import is_finite
 
     if kind in (dict, Any, dict[str, Any]):

@@ -51,10 +51,10 @@ __all__ = [
 ]  # fmt: skip
 
 if TYPE_CHECKING:
+    from ottla._columns.records import record_batch
     from ottla.client._admin.service_topics import create_service_topic, ensure_service_topic, ensure_state_topic
     from ottla.client._admin.synced_topics import SyncWatch, create_synced
     from ottla.client._configuration import ADMIN, CONSUMER, PRODUCER, Table
-    from ottla.client._consumer.arrow import record_batch
     from ottla.client._consumer.base import missed_offsets
     from ottla.client._consumer.core.assignors import Assignor, Subscriptions
     from ottla.client._consumer.core.consumer_protocol import (
@@ -111,7 +111,7 @@ else:
             "ottla.client._admin.service_topics": "create_service_topic ensure_service_topic ensure_state_topic",
             "ottla.client._admin.synced_topics": "SyncWatch create_synced",
             "ottla.client._configuration": "ADMIN CONSUMER PRODUCER Table",
-            "ottla.client._consumer.arrow": "record_batch",
+            "ottla._columns.records": "record_batch",
             "ottla.client._consumer.base": "missed_offsets",
             "ottla.client._consumer.core.assignors": "Assignor Subscriptions",
             "ottla.client._consumer.core.consumer_protocol": (

@@ -68,7 +68,7 @@ def pydantic(kind: type[T]) -> Serde[T]:
     Raises:
         ModuleNotFoundError: pydantic is not installed.
     """
-    from ottla._schemas.pydantic_models import PydanticType
+    from ottla._schemas.classes.pydantic_models import PydanticType
 
     _library("pydantic")
     own = PydanticType(kind)
@@ -135,7 +135,7 @@ def avro(
         ValueError: The URL, the schema or a setting is invalid.
     """
     with needs_extra("avro", "this serializer"):
-        from ottla._schemas.avro_codec import check_avro
+        from ottla._schemas.formats.avro_codec import check_avro
     from ottla.client._registry_serdes import text_of
 
     if (text := text_of(schema)) is not None:
@@ -246,7 +246,7 @@ def _with_registry(
     settings: Mapping[str, object] | None,
     ssl_context: ssl.SSLContext | None,
 ) -> Serde[Any]:
-    from ottla._schemas.lookup import Schemas
+    from ottla._schemas.registry.lookup import Schemas
     from ottla.client._environment import load_client_config
     from ottla.client._registry_serdes import functions, is_class, text_for, text_of
     from ottla.client._topic_serdes import ConnectionSerde

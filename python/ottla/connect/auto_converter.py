@@ -6,8 +6,8 @@ from dataclasses import dataclass
 from typing import Annotated, Any, ClassVar, Final
 
 from ottla._common.fast_json import loads
-from ottla._schemas.framing import is_framed, split_id
-from ottla._schemas.subjects import subject_for
+from ottla._schemas.registry.framing import is_framed, split_id
+from ottla._schemas.registry.subjects import subject_for
 from ottla.connect.api import DataError, Schema, Setting
 from ottla.connect.convert.json import JsonConfig, JsonConverter
 from ottla.connect.convert.primitive import StringConfig, StringConverter

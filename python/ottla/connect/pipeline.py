@@ -11,7 +11,7 @@ from typing import Any, Final, Literal, TypeVar
 
 from ottla._common.topics import is_valid_name
 from ottla._config.reader import below
-from ottla._schemas.framing import ID_HEADERS, framed
+from ottla._schemas.registry.framing import ID_HEADERS, framed
 from ottla.connect.access import current
 from ottla.connect.api import (
     ConnectRecord,

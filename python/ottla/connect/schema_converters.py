@@ -9,21 +9,21 @@ from dataclasses import dataclass
 from functools import lru_cache, partial
 from typing import Annotated, Any, ClassVar, Final, TypeVar
 
+from ottla._columns.cells import Budget
+from ottla._columns.extension import extended
+from ottla._columns.sizes import size_check
 from ottla._common.extras import MissingExtra
 from ottla._common.fast_json import loads
 from ottla._config.definition import ConfigError
 from ottla._http.credentials import Credentials
-from ottla._schemas.cells import Budget
-from ottla._schemas.client import run
-from ottla._schemas.codec import FORMAT_NAMES, Codec
-from ottla._schemas.core import Operation, Registry, RequestRejected, url_problem
-from ottla._schemas.extension import extended
-from ottla._schemas.framing import SchemaId, split_id, with_id
-from ottla._schemas.history import Histories
-from ottla._schemas.lookup import CACHED_MAX, codec_of
+from ottla._schemas.formats.codec import FORMAT_NAMES, Codec
+from ottla._schemas.registry.client import run
+from ottla._schemas.registry.core import Operation, Registry, RequestRejected, url_problem
+from ottla._schemas.registry.framing import SchemaId, split_id, with_id
+from ottla._schemas.registry.history import Histories
+from ottla._schemas.registry.lookup import CACHED_MAX, codec_of
+from ottla._schemas.registry.subjects import subject_for
 from ottla._schemas.resolution import flattened
-from ottla._schemas.sizes import size_check
-from ottla._schemas.subjects import subject_for
 from ottla._schemas.types import ANY, Type
 from ottla._schemas.values import Mismatch, from_text, same, width_of
 from ottla.client.lowlevel import load_client_config

@@ -9,9 +9,9 @@ import anyio
 from anyio import to_thread
 
 from ottla._common.extras import MissingExtra
-from ottla._schemas.framing import SchemaId, framed, is_framed, split_id
-from ottla._schemas.lookup import Schemas
-from ottla._schemas.pending import DEFERS, RegistryUnavailable, SchemaPending
+from ottla._schemas.registry.framing import SchemaId, framed, is_framed, split_id
+from ottla._schemas.registry.lookup import Schemas
+from ottla._schemas.registry.pending import DEFERS, RegistryUnavailable, SchemaPending
 from ottla._schemas.values import to_text
 from ottla.client import ConsumerRecord
 from ottla.client.lowlevel import wait_for_schema

@@ -12,7 +12,7 @@ from typing import Any, Final
 
 from ottla._common.expressions import InvalidExpression, compiled
 from ottla._common.iso_times import parse_datetime
-from ottla._schemas.framing import is_framed
+from ottla._schemas.registry.framing import is_framed
 from ottla.client import ConsumerRecord
 
 FILTER_LENGTH_MAX: Final = 1000

@@ -17,7 +17,7 @@ import anyio
 from anyio.lowlevel import checkpoint
 
 from ottla._common.topic_partition import TopicPartition
-from ottla._schemas.lookup import Schemas
+from ottla._schemas.registry.lookup import Schemas
 from ottla.client import ConsumerRecord
 from ottla.client.lowlevel import Network, fetch, records_of
 from ottla.console.decoding import Decoder

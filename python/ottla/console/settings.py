@@ -16,8 +16,8 @@ from ottla._http import credentials, security
 from ottla._http.origin import is_loopback
 from ottla._http.tls import TLS_KEYS, Tls
 from ottla._logins import password_mechanisms, without_login
-from ottla._schemas.core import url_problem
-from ottla._schemas.lookup import Schemas
+from ottla._schemas.registry.core import url_problem
+from ottla._schemas.registry.lookup import Schemas
 from ottla.client import Admin, SecuritySettings
 from ottla.console.login import LoginOptions
 from ottla.console.services import Services

@@ -23,7 +23,7 @@ from starlette.requests import Request
 from starlette.responses import HTMLResponse, Response
 
 from ottla._logins import cluster_operations
-from ottla._schemas.lookup import Schemas
+from ottla._schemas.registry.lookup import Schemas
 from ottla.client import AclOperation, Admin, SecuritySettings
 from ottla.console import drawing, formatting, health, markup
 from ottla.console.filters import BadInput

@@ -22,7 +22,7 @@ from ottla._common.platform import data_bytes
 
 if TYPE_CHECKING:
     from ottla.client import ConsumerRecord
-    from ottla.offline.sql import Result, Session
+    from ottla.sql.session import Result, Session
 
 ROWS_MAX: Final = 1000
 COLUMNS_MAX: Final = 200
@@ -102,9 +102,9 @@ def _limit(job: Job) -> None:
 
 def run(job: Job) -> Outcome:
     from ottla._common.extras import MissingExtra
-    from ottla._schemas.lookup import Schemas
+    from ottla._schemas.registry.lookup import Schemas
     from ottla.errors import AuthorizationError, KafkaError
-    from ottla.offline.sql import QueryError, Session
+    from ottla.sql.session import QueryError, Session
 
     outcome, skipped = Outcome(), set[tuple[str, int, int]]()
     logging.getLogger("ottla.client.decoders").addHandler(_Fallbacks(outcome))
@@ -136,7 +136,7 @@ def run(job: Job) -> Outcome:
 
 
 def _describe(session: Session, topics: list[str]) -> dict[str, Columns]:
-    from ottla._schemas.column_names import METADATA
+    from ottla._columns.column_names import METADATA
     from ottla.errors import KafkaError
 
     found, deadline_s = {}, time.monotonic() + DESCRIBING_S
@@ -154,7 +154,7 @@ def _describe(session: Session, topics: list[str]) -> dict[str, Columns]:
 
 
 def _fill(outcome: Outcome, result: Result) -> None:
-    from ottla.offline.sql import cell_text
+    from ottla.sql.session import cell_text
 
     names = result.columns
     outcome.columns = [name[:CELL_LENGTH_MAX] for name in names[:COLUMNS_MAX]]

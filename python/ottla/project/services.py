@@ -13,7 +13,7 @@ from ottla._common.backoff import backoff
 from ottla._common.urls import redacted
 from ottla._config.definition import HIDDEN
 from ottla._config.reader import did_you_mean
-from ottla._schemas.lookup import Schemas
+from ottla._schemas.registry.lookup import Schemas
 from ottla.broker.config import TOPIC_KEYS
 from ottla.client._environment import is_confidential
 from ottla.client.lowlevel import CONSUMER, PRODUCER, Service

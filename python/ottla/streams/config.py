@@ -17,8 +17,8 @@ from ottla.streams.timestamps import TimestampExtractor
 from ottla.streams.topics import bound
 
 if TYPE_CHECKING:
-    from ottla._schemas.lookup import Schemas
-    from ottla._schemas.memory import MemorySchemas
+    from ottla._schemas.registry.lookup import Schemas
+    from ottla._schemas.registry.memory import MemorySchemas
 
 Verdict: TypeAlias = Literal["continue", "fail"]
 _Process: TypeAlias = Callable[[Record[Any, Any]], None]
@@ -118,7 +118,7 @@ def switch(name: str, off: str, on: str, documentation: str, *, any_case: bool =
 def _memory_registry() -> Callable[[], Schemas]:
     @cache
     def first() -> MemorySchemas:
-        from ottla._schemas.memory import MemorySchemas
+        from ottla._schemas.registry.memory import MemorySchemas
 
         return MemorySchemas()
 

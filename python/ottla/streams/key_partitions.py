@@ -8,9 +8,9 @@ from functools import cached_property
 from time import monotonic
 from typing import Any, Final
 
-from ottla._schemas.framing import is_framed, split_id, with_id
 from ottla._schemas.keys import fields_of, identity
-from ottla._schemas.subjects import subject_for
+from ottla._schemas.registry.framing import is_framed, split_id, with_id
+from ottla._schemas.registry.subjects import subject_for
 from ottla._schemas.values import to_json
 from ottla.client.lowlevel import CapturedKeys, partition_for
 from ottla.errors import InvalidClientConfig

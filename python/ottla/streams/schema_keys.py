@@ -11,10 +11,10 @@ from typing import TYPE_CHECKING, Any, Protocol
 
 from msgspec import UNSET
 
-from ottla._schemas.framing import split_id, with_id
 from ottla._schemas.keys import fields_of, identity, key_change, shape_of
 from ottla._schemas.logical import DIGITS, logical_type, parse_moment
-from ottla._schemas.subjects import subject_for
+from ottla._schemas.registry.framing import split_id, with_id
+from ottla._schemas.registry.subjects import subject_for
 from ottla._schemas.types import TIMES, US
 from ottla.client.lowlevel import CapturedKeys
 from ottla.streams import serdes
@@ -22,8 +22,8 @@ from ottla.streams.errors import KeyIdentityError
 from ottla.streams.serdes import Serde, WindowedSerde
 
 if TYPE_CHECKING:
-    from ottla._schemas.codec import Codec
-    from ottla._schemas.lookup import Schemas
+    from ottla._schemas.formats.codec import Codec
+    from ottla._schemas.registry.lookup import Schemas
     from ottla._schemas.types import Type
 
 

@@ -16,10 +16,10 @@ import pydantic
 import pytest
 
 from ottla import embedded
-from ottla._schemas.cells import Budget
-from ottla._schemas.client import run
-from ottla._schemas.core import Registry
-from ottla._schemas.framing import with_id
+from ottla._columns.cells import Budget
+from ottla._schemas.registry.client import run
+from ottla._schemas.registry.core import Registry
+from ottla._schemas.registry.framing import with_id
 from ottla.client import NewTopic, TopicPartition, serializers
 from ottla.client.sync import Admin, Consumer, Producer
 from ottla.connect import api
@@ -262,7 +262,7 @@ def test_records_that_expand_are_committed_before_the_end_of_their_batch(
     lab: Lab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(Budget.__init__, "__defaults__", (250_000,))
-    monkeypatch.setattr("ottla._schemas.batches.EXPANDED_BYTES_MAX", 250_000)
+    monkeypatch.setattr("ottla._columns.batches.EXPANDED_BYTES_MAX", 250_000)
     monkeypatch.setattr("ottla.connect.connectors.iceberg.task.EXPANDED_BYTES_MAX", 0)
     lab.write({"a": [{f"f{number}": 1 for number in range(50)}]})
     lab.synced()

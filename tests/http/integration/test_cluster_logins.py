@@ -21,7 +21,7 @@ from ottla._auth.acl_words import operation_of, resource_of
 from ottla._config.client_file import CONFIG_VARIABLE, password_login, write_client_config
 from ottla._config.properties import parse_properties
 from ottla._http.attempts import PER_USER_AND_ADDRESS
-from ottla._schemas.framing import with_id
+from ottla._schemas.registry.framing import with_id
 from ottla.broker.security.secured import secure, write_address
 from ottla.client import NewTopic
 from ottla.client.sync import Admin, Producer

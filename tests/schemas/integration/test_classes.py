@@ -15,7 +15,7 @@ import pydantic
 import pytest
 from pydantic import BaseModel, Field
 
-from ottla._schemas.lookup import Schemas
+from ottla._schemas.registry.lookup import Schemas
 from ottla._schemas.values import to_text
 from ottla.client import DecodeError, TopicPartition, serializers, sync
 from ottla.connect import api

@@ -11,7 +11,7 @@ from typing import Any, Generic, Literal, Self, TypeVar, Unpack, overload
 
 from ottla._common.topic_partition import TopicPartition
 from ottla._native import ConsumerRecord, RecordSlice
-from ottla._schemas.pending import SchemaPending
+from ottla._schemas.registry.pending import SchemaPending
 from ottla.client._configuration import CONSUMER, accepts_config
 from ottla.client._consumer.base import ConsumerBase
 from ottla.client._consumer.core.assignors import Assignor
@@ -363,8 +363,8 @@ class Consumer(ConsumerBase, DecodingClient, Generic[K, V]):
         Returns:
             An async iterator of `pyarrow.RecordBatch`. Without pyarrow it yields `RecordSlice`, which Polars accepts.
         """
-        from ottla.client._consumer.arrow import longest_valid
-        from ottla.client._consumer.arrow_schema import arrow_schema
+        from ottla._columns.arrow_schema import arrow_schema
+        from ottla._columns.records import longest_valid
 
         schema = arrow_schema(schema)
 

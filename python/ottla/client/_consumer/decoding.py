@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING, Any, Literal, Self
 from ottla._common.callbacks import check_plain
 from ottla._common.extras import MissingExtra
 from ottla._native import ConsumerRecord
-from ottla._schemas.framing import framed, takes_ids
-from ottla._schemas.pending import DEFERS, RegistryUnavailable, SchemaPending
+from ottla._schemas.registry.framing import framed, takes_ids
+from ottla._schemas.registry.pending import DEFERS, RegistryUnavailable, SchemaPending
 from ottla.client._base import Client
 from ottla.client._deferred import wait_for_schema
 from ottla.client._network.thread import log

@@ -20,7 +20,7 @@ import anyio.lowlevel
 
 from ottla._common.callbacks import WrongCallback, is_pending
 from ottla._native import ConsumerRecord
-from ottla._schemas.pending import RegistryUnavailable
+from ottla._schemas.registry.pending import RegistryUnavailable
 from ottla.client._consumer.core.share_membership import ShareMembership
 from ottla.client._consumer.core.share_session import Acknowledgement, Acquired
 from ottla.client._consumer.decoding import DecodeError

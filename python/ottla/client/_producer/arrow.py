@@ -11,9 +11,9 @@ from functools import lru_cache
 from typing import Any, Final
 from uuid import UUID
 
-from ottla._schemas.column_names import column_names
-from ottla._schemas.models import Model
-from ottla.client._consumer.arrow import load_pyarrow
+from ottla._columns.column_names import column_names
+from ottla._columns.records import load_pyarrow
+from ottla._schemas.classes.models import Model
 from ottla.client._network.thread import log
 from ottla.client._records import ProducerRecord
 from ottla.client._serde import Serde

@@ -15,7 +15,7 @@ from typing import Any, Generic, Literal, TypeAlias, Unpack, overload
 import anyio
 
 from ottla._native import Delivery, RecordAccumulator
-from ottla._schemas.pending import SchemaPending
+from ottla._schemas.registry.pending import SchemaPending
 from ottla.client._configuration import PRODUCER, accepts_config
 from ottla.client._deferred import wait_for_schema
 from ottla.client._network.network import ClosedClient

@@ -7,9 +7,9 @@ from collections.abc import Callable, Iterator
 from typing import Any
 
 from ottla._common.callbacks import check_plain
-from ottla._schemas.framing import without_ids
-from ottla._schemas.pending import DEFERS, SchemaPending
-from ottla._schemas.subjects import subject_for
+from ottla._schemas.registry.framing import without_ids
+from ottla._schemas.registry.pending import DEFERS, SchemaPending
+from ottla._schemas.registry.subjects import subject_for
 from ottla.client._records import Headers, ProducerRecord
 from ottla.client._topic import Topic
 from ottla.client._topic_serdes import CACHED_MAX, Binder, TopicSerde

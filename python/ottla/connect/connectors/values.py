@@ -13,8 +13,8 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from ottla._schemas.extension import extended, with_nanos_apart
-from ottla._schemas.inference import inferred
+from ottla._columns.extension import extended, with_nanos_apart
+from ottla._columns.inference import inferred
 from ottla._schemas.logical import DAY, INFINITE, logical_type, moment_of
 from ottla._schemas.resolution import has_columns, is_tagged, row_type
 from ottla._schemas.types import MS, NULL, TIMES, US, Field, Type, decimal_of

@@ -9,8 +9,8 @@ from typing import Any, Final
 
 from google.protobuf import descriptor_pb2
 
-from ottla._schemas import protobuf_types
-from ottla._schemas.protobuf_imports import META
+from ottla._schemas.formats import protobuf_types
+from ottla._schemas.formats.protobuf_imports import META
 from ottla.connect.api import DataError
 from ottla.connect.convert.typed import KINDS
 from ottla.connect.schema import DATE_NAME, DECIMAL_NAME, TIME_NAME, TIMESTAMP_NAME, UNIT, Field, Schema, SchemaType

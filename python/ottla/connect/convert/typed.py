@@ -17,8 +17,8 @@ from typing import Any, Final, TypeVar
 import msgspec
 from msgspec import UNSET
 
+from ottla._columns.cells import Undeclared
 from ottla._schemas import types
-from ottla._schemas.cells import Undeclared
 from ottla._schemas.logical import LOGICAL, Nanos, logical_type, reader_of, writer_of
 from ottla._schemas.resolution import BRANCH, flattened, has_columns, is_tagged, row_type
 from ottla._schemas.types import ANY, MS, US, Kind, Type, annotated, branch_names

@@ -18,7 +18,7 @@ from ottla._common.dead_letters import Origin, origin_of
 from ottla._common.extras import MissingExtra
 from ottla._common.queues import dead_letter_topic
 from ottla._common.topic_partition import TopicPartition
-from ottla._schemas.lookup import Schemas
+from ottla._schemas.registry.lookup import Schemas
 from ottla.client import EARLIEST, LATEST, ConsumerRecord, SecuritySettings
 from ottla.client.lowlevel import list_offsets
 from ottla.console.decoding import Decoder

@@ -16,8 +16,8 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 from ottla._common.time_limit import TimeLimitExceeded, call_within
-from ottla._schemas.codec import FORMAT_NAMES
-from ottla._schemas.subjects import topic_of
+from ottla._schemas.formats.codec import FORMAT_NAMES
+from ottla._schemas.registry.subjects import topic_of
 from ottla.client import AclOperation
 from ottla.console.filters import BadInput
 from ottla.console.site import Handler, PageError, Site, integer, is_poll, matching, name_of, paged, pairs, segment

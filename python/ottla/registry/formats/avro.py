@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from functools import cached_property
 from typing import Any, Final
 
-from ottla._schemas.avro_plans import PROMOTIONS
+from ottla._schemas.formats.avro_plans import PROMOTIONS
 from ottla.registry.formats.base import DIFFERENCES_MAX, ParsedSchema, SchemaError
 from ottla.registry.records import from_json, to_json
 

@@ -18,7 +18,7 @@ from google.protobuf.descriptor_pb2 import FileDescriptorProto, FileDescriptorSe
 from google.protobuf.descriptor_pool import DescriptorPool
 from google.protobuf.message import DecodeError
 
-from ottla._schemas.protobuf_imports import META, built_in, with_imports
+from ottla._schemas.formats.protobuf_imports import META, built_in, with_imports
 from ottla.registry.formats.base import ParsedSchema, SchemaError
 from ottla.registry.formats.protobuf_comparison import differences
 from ottla.registry.formats.protobuf_text import to_text

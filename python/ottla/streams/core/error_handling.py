@@ -8,7 +8,7 @@ from typing import Final
 
 from ottla._common.callbacks import WrongCallback
 from ottla._common.fast_json import MissingSerde
-from ottla._schemas.pending import RegistryUnavailable
+from ottla._schemas.registry.pending import RegistryUnavailable
 from ottla.streams.config import ErrorHandler, FailedRecord, log_and_fail
 from ottla.streams.core.collector import ChangelogTooLarge, OutputRecord
 from ottla.streams.core.context import TaskContext

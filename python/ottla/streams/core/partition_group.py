@@ -8,8 +8,8 @@ from typing import Any, Final, NamedTuple, TypeAlias
 
 from ottla._common import fast_json
 from ottla._native import RecordSlice, SourceRecords, SourceRun, source_records
-from ottla._schemas.framing import ID_HEADERS, framed, takes_ids
-from ottla._schemas.pending import RegistryUnavailable
+from ottla._schemas.registry.framing import ID_HEADERS, framed, takes_ids
+from ottla._schemas.registry.pending import RegistryUnavailable
 from ottla.streams.config import StreamsConfig
 from ottla.streams.core.context import TaskContext
 from ottla.streams.core.heap import Heap

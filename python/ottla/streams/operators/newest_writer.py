@@ -7,9 +7,9 @@ from functools import cached_property
 from struct import Struct
 from typing import Any, Final
 
-from ottla._schemas.framing import is_framed, split_id
 from ottla._schemas.keys import identity
-from ottla._schemas.subjects import subject_for
+from ottla._schemas.registry.framing import is_framed, split_id
+from ottla._schemas.registry.subjects import subject_for
 from ottla.streams.core.context import TaskContext
 from ottla.streams.operators.node import Node
 from ottla.streams.records import Headers

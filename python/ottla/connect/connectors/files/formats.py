@@ -16,8 +16,8 @@ from typing import Any, Final
 import msgspec
 from msgspec.structs import replace
 
-from ottla._schemas.cells import Budget, Cells, TooLarge, row_bytes
-from ottla._schemas.extension import extended, with_nanos_apart
+from ottla._columns.cells import Budget, Cells, TooLarge, row_bytes
+from ottla._columns.extension import extended, with_nanos_apart
 from ottla._schemas.resolution import EXACT, merged
 from ottla._schemas.types import NODES_MAX, NULL, Field, Type
 from ottla._schemas.values import Mismatch, width_of
@@ -189,7 +189,7 @@ def _check_avro_names(schema: Schema) -> None:
 
 def _avro(schema: Schema, values: Sequence[Any]) -> bytes:
     """Write an object container file, as Avro's specification defines it, with the records of `AvroConverter`."""
-    from ottla._schemas.avro_codec import AvroCodec
+    from ottla._schemas.formats.avro_codec import AvroCodec
     from ottla.connect.convert.avro import to_avro
 
     if schema.type is not SchemaType.STRUCT:
@@ -212,7 +212,7 @@ def _parquet(row: Type, rows: Sequence[Any]) -> bytes:
     import pyarrow as pa
     import pyarrow.parquet as pq
 
-    from ottla._schemas.arrow import array_of, arrow_type
+    from ottla._columns.arrow import array_of, arrow_type
 
     def write(some: Sequence[Any]) -> None:
         try:

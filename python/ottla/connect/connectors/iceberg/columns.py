@@ -10,7 +10,7 @@ from typing import Any, Final
 import pyarrow as pa
 from msgspec import UNSET
 
-from ottla._schemas.arrow import arrow_type as column_type
+from ottla._columns.arrow import arrow_type as column_type
 from ottla._schemas.logical import logical_type
 from ottla._schemas.resolution import counterparts, is_tagged
 from ottla._schemas.types import Field, Type, branch_names

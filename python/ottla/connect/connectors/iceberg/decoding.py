@@ -10,9 +10,9 @@ from typing import Any, Final
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from ottla._columns.batches import by_schema, by_writer, decode, sampled, with_ids
 from ottla._common.fast_json import loads
 from ottla._native import RecordSlice
-from ottla._schemas.batches import by_schema, by_writer, decode, sampled, with_ids
 from ottla._schemas.keys import identity
 from ottla._schemas.resolution import row_type
 from ottla._schemas.types import NULL, Type

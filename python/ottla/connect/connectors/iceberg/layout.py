@@ -16,9 +16,9 @@ import pyarrow.compute as pc
 from msgspec import UNSET, Struct
 from msgspec.structs import replace
 
-from ottla._schemas.arrow import arrow_type, resolved, resolved_fields, struct_of, type_of_arrow
-from ottla._schemas.cells import Budget
-from ottla._schemas.framing import SchemaId
+from ottla._columns.arrow import arrow_type, resolved, resolved_fields, struct_of, type_of_arrow
+from ottla._columns.cells import Budget
+from ottla._schemas.registry.framing import SchemaId
 from ottla._schemas.resolution import BRANCH, counterparts, merged, short_name
 from ottla._schemas.types import Field, Type
 from ottla.connect.connectors.iceberg.columns import KAFKA_NAMES, Footprint, check_names, conformed, slices

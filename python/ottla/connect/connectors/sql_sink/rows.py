@@ -11,7 +11,7 @@ from decimal import Decimal
 from functools import partial
 from typing import Any, Final, NamedTuple
 
-from ottla._schemas.extension import has_clocks
+from ottla._columns.extension import has_clocks
 from ottla._schemas.logical import moment_of, nanos_of, parse_moment, without_nanos
 from ottla._schemas.types import TIMES, US, Type
 from ottla._schemas.values import Convert

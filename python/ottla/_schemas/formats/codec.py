@@ -1,0 +1,122 @@
+"""The interface of a registered schema, whatever its format."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from copy import copy
+from functools import cached_property
+from typing import Any, ClassVar, Final, Protocol
+
+from ottla._schemas.formats.plan import PLAIN, Source
+from ottla._schemas.shown import from_shown, to_shown
+from ottla._schemas.types import Type
+from ottla._schemas.values import Convert, Converter, from_text, same
+
+FORMAT_NAMES: Final = {"AVRO": "Avro", "JSON": "JSON Schema", "PROTOBUF": "Protobuf"}
+Write = Callable[[Any], bytes]
+
+
+class Read(Protocol):
+    def __call__(self, data: bytes, start: int = 0, /) -> Any:
+        """Decode the payload that begins at `start` into dicts, lists and scalars."""
+
+
+class Codec:
+    """Reads and writes the payloads of one schema. Its functions raise `ValueError` for what does not fit it.
+
+    Attributes:
+        read: Decodes a payload.
+    """
+
+    format: ClassVar[str]
+    read: Read
+    has_connect_types = False
+    """Whether `read` converts JSON values that Connect has written for its logical types."""
+    has_only_types = False
+    """Whether this is a JSON Schema that says no more about a value than its `type` does."""
+    _revise: Callable[[Type], Type] = staticmethod(same)
+
+    def revised(self, revise: Callable[[Type], Type]) -> Codec:
+        """Return a copy of an Avro or Protobuf codec whose types have passed through a function."""
+        made = copy(self)
+        made._revise = revise
+        for cached in ("type", "_types", "_to_shown"):
+            vars(made).pop(cached, None)
+        return made
+
+    @cached_property
+    def type(self) -> Type:
+        """The type of the values that are written."""
+        raise NotImplementedError
+
+    @property
+    def has_several_types(self) -> bool:
+        """Whether a Protobuf file has several messages that are no part of another one."""
+        return False
+
+    def version_of(self, written: Type) -> Type | None:
+        """Return the Protobuf file's version of a message, if it has one."""
+        return None
+
+    def type_of(self, payload: bytes) -> Type:
+        """Return the type of a payload. A Protobuf schema can have several."""
+        return self.type
+
+    @cached_property
+    def convert(self) -> Converter:
+        return Converter(self.type)
+
+    @property
+    def read_branches(self) -> Read:
+        """Like `read`, but the value of a union names its branch, and a time has all its digits."""
+        return self.read_exactly
+
+    @property
+    def read_exactly(self) -> Read:
+        """Like `read`, but a time has all its digits. See `logical.Nanos`."""
+        return self.read
+
+    def reader(self, *, names_records: bool = False) -> Read:
+        """Return `read`. With `names_records`, each record of a union that has several is a `Branch`."""
+        return self.read
+
+    def read_shown(self, payload: bytes) -> Any:
+        """Like `read`, but with the dates, times and decimals that Connect's logical types stand for."""
+        value, type_ = self.read_exactly(payload), self.type_of(payload)
+        if (key := id(type_)) not in self._to_shown:  # the codec keeps its types, whose hash is slow
+            self._to_shown[key] = to_shown(type_)
+        return convert(value) if (convert := self._to_shown[key]) else value
+
+    @cached_property
+    def _to_shown(self) -> dict[int, Convert | None]:
+        return {}
+
+    @cached_property
+    def _from_shown(self) -> Convert | None:
+        return from_shown(self.type)
+
+    def as_stored(self, value: Any) -> Any:
+        """Undo the conversions of `read_shown`. It changes the value in place."""
+        return self._from_shown(value) if self._from_shown else value
+
+    def writer(self, prefix: bytes = b"", source: Source = PLAIN) -> Write:
+        """Return a new function that checks a value, and encodes it after `prefix`."""
+        raise NotImplementedError
+
+    @cached_property
+    def write(self) -> Write:
+        return self.writer()
+
+    def write_text(self, text: bytes) -> bytes:
+        """Encode a value that is given as JSON, or as plain text if the schema is a string."""
+        value = self.as_stored(from_text(text, self.type))
+        try:
+            return self._write_parsed(value)
+        except ValueError:
+            if self.format != "JSON":
+                self.convert(value)  # names what was given, such as a misspelled field, before what is missing
+            raise
+
+    @cached_property
+    def _write_parsed(self) -> Write:
+        return self.writer(source=Source(is_text=True, takes_zones=True))

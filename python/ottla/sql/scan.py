@@ -1,0 +1,448 @@
+"""A topic as a lazily read table, from brokers, or directly from a data directory or a bucket."""
+
+from __future__ import annotations
+
+import errno
+import os
+import struct
+import time
+import warnings
+from collections.abc import Collection, Iterable, Iterator, Mapping
+from datetime import datetime
+from functools import partial
+from pathlib import Path
+from typing import Any, Final, NamedTuple
+
+from ottla._columns.arrow_schema import arrow_schema
+from ottla._columns.records import BATCH_RECORDS, load_pyarrow, record_batch
+from ottla._common.topic_partition import TopicPartition
+from ottla._native import FetchedRecords, RecordSlice
+from ottla.client import EARLIEST, LATEST
+from ottla.client._consumer.decoding import OnDecodeError
+from ottla.errors import ErrorCode, KafkaError
+from ottla.offline.index_files import (
+    read_checkpoint,
+    read_offset_index,
+    read_producer_snapshot,
+    read_time_index,
+    read_transaction_index,
+)
+from ottla.offline.journal import UNREPLAYED, has_unreplayed_journal
+from ottla.offline.segment import OVERHEAD_BYTES, base_offset_of
+from ottla.sql.scan_range import Bound, TimeRange, offset_of
+
+META_PROPERTIES: Final = "meta.properties"
+READ_BYTES: Final = 8 * 1024 * 1024
+_HEADER: Final = struct.Struct(">qi4xb4xhi8xqq")
+"""The fields of `_Header`."""
+_TRANSACTIONAL: Final = 0x10
+_CONTROL: Final = 0x20
+
+
+class _Header(NamedTuple):
+    base_offset: int
+    length: int
+    magic: int
+    attributes: int
+    last_offset_delta: int
+    max_timestamp_ms: int
+    producer_id: int
+
+
+class Scan:
+    """A lazily read range of a topic. Create it with `ottla.scan`, which describes the arguments.
+
+    It implements the Arrow PyCapsule stream interface, so you can pass it to Polars (`pl.DataFrame(scan)`), DuckDB
+    (`duckdb.sql("select ... from scan")`), pandas or pyarrow. Every use reads the records again, and can raise the
+    errors listed for `batches`.
+    """
+
+    def __init__(
+        self,
+        source: str | Path,
+        *,
+        from_: Bound = None,
+        to: Bound = None,
+        partitions: Collection[int] | None = None,
+        schema: Any = None,
+        read_committed: bool = True,
+        **client: Any,
+    ) -> None:
+        for name, bound in (("from_", from_), ("to", to)):
+            if not isinstance(bound, int | datetime | Mapping | None):
+                raise TypeError(f"{name}={bound!r}: it must be an offset, a datetime, or offsets by partition")
+        self._source, self._from, self._to = source, from_, to
+        self._times = TimeRange.of(from_, to)
+        self._partitions, self._value_schema = partitions, arrow_schema(schema)
+        self._read_committed, self._client = read_committed, client
+
+    @property
+    def schema(self) -> Any:
+        """The columns, as a `pyarrow.Schema`."""
+        return (
+            record_batch(RecordSlice([])).schema.remove_metadata() if self._value_schema is None else self._value_schema
+        )
+
+    def __arrow_c_stream__(self, requested_schema: object = None) -> object:
+        return self.reader().__arrow_c_stream__(requested_schema)
+
+    def reader(self) -> Any:
+        """Return a `pyarrow.RecordBatchReader` that reads records on demand."""
+        return load_pyarrow().RecordBatchReader.from_batches(
+            self.schema, (batch.replace_schema_metadata(None) for batch in self.batches())
+        )
+
+    def to_arrow(self) -> Any:
+        """Read the whole range into a `pyarrow.Table`."""
+        return self.reader().read_all()
+
+    def batches(self) -> Iterator[Any]:
+        """Read the range, one partition after another and in offset order.
+
+        Yields:
+            Non-empty `pyarrow.RecordBatch` objects.
+
+        Raises:
+            KafkaError: The topic does not exist, a broker does not respond in time, or a batch is corrupt.
+            ValueError: The source is a data directory that does not have exactly one user topic, the source lacks
+                one of `partitions`, or a value does not match `schema`.
+            OSError: The source is a path without partition directories, or a file cannot be read.
+        """
+        if isinstance(self._source, str) and "://" in self._source:
+            chunks = self._from_bucket(self._source)
+        elif directories := _partition_directories(Path(self._source)):
+            if has_unreplayed_journal(data_dir := next(iter(directories.values())).parent):
+                warnings.warn(f"{data_dir}: {UNREPLAYED}", RuntimeWarning, stacklevel=2)
+            chunks = self._from_directories(directories)
+        elif isinstance(self._source, Path) or os.sep in self._source:
+            raise FileNotFoundError(errno.ENOENT, "no partition directory has this name", str(self._source))
+        else:
+            chunks = self._from_brokers(self._source)
+        for records in map(self._times.select, chunks):
+            if records:
+                yield record_batch(records, self._value_schema)
+
+    def _choose(self, indexes: Iterable[int]) -> list[int]:
+        """Return the partitions to read in order, given those of the source."""
+        found = set(indexes)
+        chosen = found if self._partitions is None else set(self._partitions)
+        if missing := chosen - found:
+            raise ValueError(
+                f"partitions: {self._source} has no partition {min(missing)!r}. "
+                f"It has {len(found)}, from {min(found)} to {max(found)}"
+            )
+        return sorted(chosen)
+
+    def _offsets(self, index: int) -> tuple[int, int | None]:
+        """Return the first offset that the bounds allow in a partition, and their exclusive end, if any."""
+        return offset_of(self._from, index) or 0, offset_of(self._to, index)
+
+    # Reading from brokers
+
+    def _from_brokers(self, topic: str, read_bytes: int = READ_BYTES) -> Iterator[RecordSlice]:
+        from ottla.client.sync import Admin, Consumer
+
+        servers = self._client.get("servers") or None
+        settings = {name: value for name, value in self._client.items() if name != "servers"}
+        with Admin(servers, **settings) as admin:
+            (view,) = admin.topics.describe(topic)
+            chosen = [TopicPartition(topic, index) for index in self._choose(view.partitions)]
+            ends = admin.offsets.list_offsets(dict.fromkeys(chosen, LATEST), read_committed=self._read_committed)
+            last = {at: end.offset for at, end in ends.items()}
+            first = {at: at_.offset for at, at_ in admin.offsets.list_offsets(dict.fromkeys(chosen, EARLIEST)).items()}
+            # ListOffsets gives negative timestamps other meanings.
+            if (from_ms := self._times.from_ms) is not None and from_ms >= 0:
+                # The result may be a transaction marker, but no record in the range precedes it.
+                found = admin.offsets.list_offsets(dict.fromkeys(chosen, from_ms))
+                first = {at: one.offset if one.offset >= 0 else last[at] for at, one in found.items()}
+        for at in chosen:
+            from_offset, to_offset = self._offsets(at.partition)
+            first[at] = max(first[at], from_offset)
+            if to_offset is not None:
+                last[at] = min(last[at], to_offset)
+        left = {at for at in chosen if first[at] < last[at]}
+        if not left:
+            return
+        isolation: Any = "read_committed" if self._read_committed else "read_uncommitted"
+        settings = {"fetch_max_wait_ms": 0, "max_partition_fetch_bytes": read_bytes, **settings}
+        with Consumer(servers, isolation_level=isolation, auto_offset_reset="earliest", **settings) as consumer:
+            for at in sorted(left):
+                consumer.assign([at])
+                consumer.seek(at, first[at])
+                moved_s = time.monotonic()
+                while (position := consumer.position(at) or 0) < last[at]:
+                    yield consumer.poll_raw(50, max_records=BATCH_RECORDS).split(offset=last[at])[0]
+                    if consumer.position(at) != position:
+                        moved_s = time.monotonic()
+                    elif time.monotonic() - moved_s > settings.get("request_timeout_ms", 30_000) / 1000:
+                        text = f"{at}: no broker returned offset {position}: `ottla why topic {topic}` shows the cause"
+                        raise KafkaError(ErrorCode.REQUEST_TIMED_OUT, text)
+
+    # Reading from a bucket
+
+    def _from_bucket(self, url: str) -> Iterator[RecordSlice]:
+        from ottla.sql.bucket_scan import scan_bucket
+
+        return scan_bucket(url, self._choose, self._offsets, self._times, read_committed=self._read_committed)
+
+    # Reading from a data directory
+
+    def _from_directories(self, directories: Mapping[TopicPartition, Path]) -> Iterator[RecordSlice]:
+        by_index = {at.partition: at for at in directories}
+        for at in (by_index[index] for index in self._choose(by_index)):
+            yield from self._from_directory(at, directories[at])
+
+    def _from_directory(self, at: TopicPartition, directory: Path) -> Iterator[RecordSlice]:
+        from_offset, to_offset = self._offsets(at.partition)
+        from_offset = max(from_offset, _log_start_offset(at, directory))
+        if self._read_committed:
+            stable_offset = _last_stable_offset(directory)
+            to_offset = stable_offset if to_offset is None else min(to_offset, stable_offset)
+        for offset, path in _segments(directory, from_offset, self._times.from_ms):
+            if to_offset is not None and offset >= to_offset:
+                return
+            for records in self._from_segment(at, path, max(offset, from_offset)):
+                chosen, rest = records.split(offset=to_offset)
+                yield chosen
+                if rest:
+                    return
+
+    def _from_segment(self, at: TopicPartition, path: Path, offset: int) -> Iterator[RecordSlice]:
+        """Yield a segment's records from `offset` on. Raise `KafkaError` for a corrupt batch."""
+        indexed = []
+        if self._read_committed:
+            for index in sorted(path.parent.glob("*.txnindex")):
+                indexed += read_transaction_index(index)
+        position = _position(path, offset)
+        with path.open("rb") as file:
+            while data := os.pread(file.fileno(), READ_BYTES, position):
+                size_bytes = _whole_batches(data)
+                if size_bytes > len(data):  # a single batch exceeds READ_BYTES
+                    data = os.pread(file.fileno(), size_bytes, position)
+                if len(data) < size_bytes or not size_bytes:
+                    return  # the last batch is still being written, or was torn by a crash
+                aborted = [(row.producer_id, row.first_offset) for row in indexed if row.last_offset >= offset]
+                fetched = FetchedRecords(*at, data[:size_bytes], offset, sorted(aborted, key=lambda row: row[1]))
+                while not fetched.is_empty:
+                    yield fetched.take_slice(BATCH_RECORDS)
+                if fetched.error is not None:
+                    text = f"{path.name}: the batch at offset {fetched.next_offset} is corrupt: {fetched.error}"
+                    raise KafkaError(ErrorCode.CORRUPT_MESSAGE, text)
+                position, offset = position + size_bytes, max(offset, fetched.next_offset)
+
+
+def _partition_directories(path: Path) -> dict[TopicPartition, Path]:
+    """Return the partition directories for a path, or an empty dict if there are none.
+
+    `data/orders-0` is one partition, `data/orders` a whole topic, and `data` its only topic. Raises `ValueError` if
+    `data` does not have exactly one topic.
+    """
+    if (path / META_PROPERTIES).exists():
+        topics = {entry.name.rpartition("-")[0] for entry in path.iterdir() if entry.is_dir()}
+        topics = {topic for topic in topics if topic and not topic.startswith("__")}
+        if len(topics) != 1:
+            raise ValueError(
+                f"{path} has {len(topics)} topics: scan one of {', '.join(sorted(topics))} as {path}/TOPIC"
+            )
+        path = path / topics.pop()
+    found = [path] if path.is_dir() else path.parent.glob(f"{path.name}-*") if path.parent != Path() else []
+    directories = {}
+    for directory in found:
+        topic, _, index = directory.name.rpartition("-")
+        if topic and index.isdecimal() and (directory == path or topic == path.name) and directory.is_dir():
+            directories[TopicPartition(topic, int(index))] = directory
+    return directories
+
+
+def _segments(directory: Path, from_offset: int, from_ms: int | None) -> list[tuple[int, Path]]:
+    """Return (base offset, path) of the segments that may have records from this offset and time on."""
+    found = sorted((base_offset_of(path), path) for path in directory.glob("*.log"))
+    begins = max((i for i, (base, _) in enumerate(found) if base <= from_offset), default=0)
+    found = found[begins:]
+    while from_ms is not None and len(found) > 1 and _is_older(found[0][1], from_ms):
+        found.pop(0)
+    return found
+
+
+def _is_older(path: Path, timestamp_ms: int) -> bool:
+    """Return whether the time index and the batches after its last entry show that all of a segment is older."""
+    index = path.with_suffix(".timeindex")
+    entries = read_time_index(index) if index.exists() else []
+    if not entries or entries[-1].timestamp_ms >= timestamp_ms:
+        return False
+    # The index file lacks its last entries for a moment after the segment is rolled, and after a crash.
+    headers = _headers(path, base_offset_of(path) + entries[-1].relative_offset)
+    return all(header.magic == 2 and header.max_timestamp_ms < timestamp_ms for header in headers)
+
+
+def _headers(path: Path, offset: int) -> Iterator[_Header]:
+    """Yield a segment's batch headers, from the last index entry at or before `offset`."""
+    position = _position(path, offset)
+    with path.open("rb") as file:
+        while len(data := os.pread(file.fileno(), _HEADER.size, position)) == _HEADER.size:
+            header = _Header(*_HEADER.unpack(data))
+            if header.length <= 0:
+                return
+            yield header
+            position += OVERHEAD_BYTES + header.length
+
+
+def _log_start_offset(at: TopicPartition, directory: Path) -> int:
+    """Return the log start offset. Earlier records are deleted, although their segment may still exist."""
+    path = directory.parent / "log-start-offset-checkpoint"
+    rows = read_checkpoint(path) if path.exists() else []
+    return next((int(row[2]) for row in rows if row[:2] == (at.topic, str(at.partition))), 0)
+
+
+def _last_stable_offset(directory: Path) -> int:
+    """Return the first offset of the earliest open transaction, from the last snapshot and later batch headers."""
+    end_offset, begun = 0, {}
+    if snapshot := max(directory.glob("*.snapshot"), default=None):
+        end_offset = int(snapshot.stem)
+        begun = {
+            p.producer_id: p.current_txn_first_offset
+            for p in read_producer_snapshot(snapshot)
+            if p.current_txn_first_offset >= 0
+        }
+    for _, path in _segments(directory, end_offset, None):
+        for header in _headers(path, end_offset):
+            if header.magic != 2 or header.base_offset < end_offset:
+                continue
+            end_offset = header.base_offset + header.last_offset_delta + 1
+            if header.attributes & _CONTROL:
+                begun.pop(header.producer_id, None)
+            elif header.attributes & _TRANSACTIONAL:
+                begun.setdefault(header.producer_id, header.base_offset)
+    return min(begun.values(), default=2**63 - 1)
+
+
+def _position(path: Path, offset: int) -> int:
+    """Return the file position to start reading at: that of the last index entry at or before `offset`."""
+    index, base = path.with_suffix(".index"), base_offset_of(path)
+    entries = read_offset_index(index) if index.exists() else []
+    return max((entry.position for entry in entries if base + entry.relative_offset <= offset), default=0)
+
+
+def _whole_batches(data: bytes) -> int:
+    """Return the size in bytes of the complete batches, or of the first batch if it exceeds `data`."""
+    position = 0
+    while position + OVERHEAD_BYTES <= len(data):
+        (length,) = struct.unpack_from(">i", data, position + 8)
+        end = position + OVERHEAD_BYTES + length
+        if length <= 0:
+            break  # preallocated or corrupt
+        if end > len(data):
+            return position or end
+        position = end
+    return position
+
+
+class DecodedScan(Scan):
+    """A `Scan` whose values are decoded through a schema registry."""
+
+    def __init__(
+        self,
+        records: Scan,
+        registry: str | None,
+        config: Mapping[str, object] | None,
+        on_decode_error: OnDecodeError,
+        dead_letter_topic: str | None,
+    ) -> None:
+        load_pyarrow()
+        from ottla._schemas.registry.lookup import Schemas
+        from ottla.client.lowlevel import load_client_config
+        from ottla.sql.decoded import BadRecords, Decoding
+
+        connection = load_client_config(records._client.get("client_config"))
+        service = connection.require_registry(registry, servers=records._client.get("servers"))
+        schemas = Schemas(service.url, config) if config else Schemas(service.url, service.settings, note=service.note)
+        columns, records._value_schema = records._value_schema, None
+        bad_records = partial(BadRecords, on_decode_error, dead_letter_topic, records._client)
+        self._decoding = Decoding(str(records._source), records.batches, schemas, columns, bad_records)
+
+    @property
+    def schema(self) -> Any:
+        """The columns, as a `pyarrow.Schema`. The first use queries the registry."""
+        return self._decoding.schema
+
+    def batches(self) -> Iterator[Any]:
+        """Like `Scan.batches`.
+
+        Raises:
+            DecodeError: A record cannot be decoded, with `on_decode_error="raise"`.
+            ConnectionError: The schema registry is unavailable.
+        """
+        return self._decoding.batches()
+
+
+def scan(
+    source: str | Path,
+    *,
+    from_: Bound = None,
+    to: Bound = None,
+    partitions: Collection[int] | None = None,
+    schema: Any = None,
+    read_committed: bool = True,
+    registry: str | bool | None = None,
+    registry_config: Mapping[str, object] | None = None,
+    on_decode_error: OnDecodeError = "raise",
+    dead_letter_topic: str | None = None,
+    **client: Any,
+) -> Scan:
+    """Return a topic as a lazily read table for Polars, DuckDB, pandas or pyarrow.
+
+    Nothing is read until the table is used. For example:
+    `pl.DataFrame(ottla.scan("orders", servers="localhost:9092", from_=yesterday))`.
+
+    Args:
+        source: A topic's name, or a `Topic`, which implies `registry` or `schema`, to read from brokers.
+            Or a path, to read files without a broker: `data/orders-0` is one
+            partition, and `data/orders` the whole topic. Or a bucket's URL and a tiered or diskless topic, such as
+            `s3://bucket/prefix/orders`, which also needs no broker.
+        from_: The inclusive start: an offset, a `datetime`, or offsets by partition. Defaults to the log start.
+        to: The exclusive end, in the same forms. Defaults to the end of each partition at the time of reading.
+            A `datetime` is compared with each record's timestamp. Timestamps need not increase, so with one as `to`,
+            each partition is still read to its end.
+        partitions: The indexes of the partitions to read. Defaults to all.
+        schema: A pyarrow or Polars schema, a dict such as `{"price": float}`, a pydantic model, a dataclass, a msgspec
+            `Struct` or a `TypedDict`. The values must then be JSON objects, whose fields become the columns. A
+            `datetime` is read as UTC; dates, decimals and UUIDs stay text.
+            By default the columns are key, value, offset, timestamp, partition and headers.
+        read_committed: Whether to skip aborted transactions and stop before the first open one.
+        registry: True for the connection file's schema registry, or a URL. Values are then decoded (extra `schemas`).
+            Unless `schema` is given, the columns are the fields of the topic's latest schema, and `_partition`,
+            `_offset`, `_timestamp` and `_key`. See docs/sql.md for their types.
+        registry_config: A login that replaces the connection file's, as for `serializers.avro`.
+        on_decode_error: With `registry`: `"raise"` raises `DecodeError` for a record that cannot be decoded, `"skip"`
+            logs and skips it, and `"dead_letter"` also writes it to `dead_letter_topic`.
+        dead_letter_topic: The topic for `on_decode_error="dead_letter"`.
+        **client: `servers`, `client_config`, and client settings such as TLS and SASL. The default is the cluster in
+            the connection file.
+
+    Returns:
+        A `Scan`. Errors in reading are raised when it is used; see `Scan.batches`.
+
+    Raises:
+        TypeError: `from_`, `to` or `schema` has an unsupported type.
+        ValueError: An argument for the registry is invalid.
+    """
+    if isinstance(source, str) and hasattr(source, "_columns"):  # a `Topic`, whose module would slow the import down
+        has_ids, kind = source._columns
+        source, schema = str(source), kind if schema is None else schema
+        registry = has_ids if registry is None else registry
+    records = Scan(
+        source,
+        from_=from_,
+        to=to,
+        partitions=partitions,
+        schema=schema,
+        read_committed=read_committed,
+        **client,
+    )
+    if not registry:
+        if registry_config or on_decode_error != "raise" or dead_letter_topic:
+            raise ValueError("registry_config, on_decode_error and dead_letter_topic need registry=")
+        return records
+    return DecodedScan(
+        records, None if registry is True else registry, registry_config, on_decode_error, dead_letter_topic
+    )

@@ -1,0 +1,322 @@
+"""SQL over topics: DuckDB, with each topic as a table that is read on demand. Requires the extra `sql`."""
+
+from __future__ import annotations
+
+import os
+import re
+import warnings
+from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
+from contextlib import ExitStack, closing, contextmanager, suppress
+from difflib import get_close_matches
+from functools import cached_property, partial
+from tempfile import TemporaryDirectory
+from types import SimpleNamespace
+from typing import Any, Final
+
+import duckdb
+import pyarrow as pa
+import pyarrow.compute as pc
+import pyarrow.dataset as ds
+
+from ottla._columns.column_names import METADATA, RAW
+from ottla._columns.records import record_batch
+from ottla._common.platform import usable_processors
+from ottla._common.topic_partition import TopicPartition
+from ottla._common.topics import is_service_topic
+from ottla._schemas.registry.lookup import Schemas
+from ottla._schemas.values import to_json
+from ottla.client import EARLIEST, LATEST
+from ottla.client.sync import Admin
+from ottla.errors import ErrorCode, KafkaError
+from ottla.sql.decoded import SAMPLE_RECORDS, OnError, Rows, sample_of
+from ottla.sql.pushdown import ALL_TIMES_MS, Bounds
+from ottla.sql.scan import READ_BYTES, Scan
+
+ROWS_PER_FETCH: Final = 256
+ROWS_PER_BATCH: Final = 100_000
+SAMPLE_PARTITIONS: Final = 4
+SAMPLE_READ_BYTES: Final = 256 << 10
+_MISSING_TABLE: Final = re.compile(r'Table with name "?([A-Za-z0-9._-]+)"? does not exist( because)?')
+_QUERIES: Final = ("SELECT", "EXPLAIN", "MULTI")
+"""`MULTI` is a PIVOT, which first collects its columns."""
+_ISOLATION: Final = (
+    "allow_community_extensions = false",
+    "allow_persistent_secrets = false",
+    "autoinstall_known_extensions = false",
+    "autoload_known_extensions = false",
+    "temp_directory = ''",
+    "threads = 1",
+    "enable_external_access = false",
+    "disabled_filesystems = 'LocalFileSystem'",
+    "lock_configuration = true",
+)
+
+
+class QueryError(ValueError):
+    """A query is invalid, or has failed in DuckDB."""
+
+
+class Result:
+    """The result of a query. Read it once, with `rows` or `arrow`."""
+
+    def __init__(self, cursor: Any) -> None:
+        self._cursor = cursor
+        self.columns: list[str] = [name for name, *_ in cursor.description]
+        self.is_plan = self.columns == ["explain_key", "explain_value"]
+
+    def rows(self) -> Iterator[tuple[Any, ...]]:
+        if any("_NS" in str(kind) for _, kind, *_ in self._cursor.description):
+            for batch in self.arrow():
+                yield from zip(*(column.cast(_exact(column.type)).to_pylist() for column in batch.columns), strict=True)
+            return
+        while rows := self._cursor.fetchmany(ROWS_PER_FETCH):
+            yield from rows
+
+    def arrow(self) -> Any:
+        """Return a `pyarrow.RecordBatchReader`."""
+        with warnings.catch_warnings():  # DuckDB advises a relation, which not every statement has
+            warnings.filterwarnings("ignore", "Arrow output on a DB-API result")
+            return self._cursor.to_arrow_reader(ROWS_PER_BATCH)
+
+
+def _exact(kind: Any) -> Any:
+    """Replace times in nanoseconds, which Python's types would round, by text."""
+    if pa.types.is_struct(kind):
+        return pa.struct([field.with_type(_exact(field.type)) for field in kind])
+    if pa.types.is_map(kind):
+        return pa.map_(kind.key_type, _exact(kind.item_type))
+    if pa.types.is_list(kind):
+        return pa.list_(_exact(kind.value_type))
+    return pa.string() if getattr(kind, "unit", "") == "ns" else kind
+
+
+class _Topic(ds.Dataset):  # type: ignore[misc]
+    """A topic up to its last stable offsets at the time of creation. DuckDB passes each scan's filter to `scanner`."""
+
+    def __init__(self, session: Session, name: str, raw_columns: Sequence[str]) -> None:
+        self._session, self._name = session, name
+        offsets = session.admin.offsets
+        (view,) = session.admin.topics.describe(name)
+        self._offline = [index for index, partition in view.partitions.items() if partition.leader_id < 0]
+        if len(self._offline) == len(view.partitions):
+            raise self._offline_error(0)
+        partitions = [TopicPartition(name, index) for index in sorted(view.partitions.keys() - self._offline)]
+        starts = offsets.list_offsets(dict.fromkeys(partitions, EARLIEST))
+        ends = offsets.list_offsets(dict.fromkeys(partitions, LATEST), read_committed=True)
+        self._offsets = {at.partition: range(starts[at].offset, ends[at].offset) for at in partitions}
+        records = partial(self._read, self._offsets)
+        sample = self._sample()
+        if session.check_sample is not None:
+            rows = (row for batch in sample for row in batch.select(["value", "headers"]).to_pylist())
+            session.check_sample(
+                name, ((row["value"], [tuple(h.values()) for h in row["headers"] or ()]) for row in rows)
+            )
+        self._rows = Rows(name, session.schemas, sample, records)
+        self._schema = self._rows.schema([*METADATA, *raw_columns])
+
+    @property
+    def schema(self) -> Any:
+        return self._schema
+
+    def __repr__(self) -> str:
+        return f"topic {self._name}"
+
+    def _offline_error(self, index: int) -> KafkaError:
+        text = f"{self._name}-{index} is offline: `ottla why topic {self._name}` shows the cause"
+        return KafkaError(ErrorCode.LEADER_NOT_AVAILABLE, f"{text}. A filter on _partition can exclude it")
+
+    def _read(self, offsets: Mapping[int, range], read_bytes: int = READ_BYTES) -> Iterator[Any]:
+        if not (offsets := {index: part for index, part in offsets.items() if part}):
+            return
+        first, last = ({index: getattr(part, end) for index, part in offsets.items()} for end in ("start", "stop"))
+        scan = Scan(self._name, from_=first, to=last, partitions=offsets, **self._session.client)
+        with closing(scan._from_brokers(self._name, read_bytes)) as chunks:  # type: ignore[type-var]
+            yield from map(record_batch, filter(None, chunks))
+
+    def _sample(self) -> list[Any]:
+        """Return the oldest values, and the newest of a few partitions."""
+        count = SAMPLE_RECORDS // SAMPLE_PARTITIONS
+        longest = sorted(self._offsets.items(), key=lambda item: -len(item[1]))[:SAMPLE_PARTITIONS]
+        parts = [self._offsets]
+        if sum(map(len, self._offsets.values())) > SAMPLE_RECORDS:
+            parts.append({index: offsets[-count:] for index, offsets in longest})
+        return [one for part in parts for one in sample_of(self._read(part, SAMPLE_READ_BYTES))]
+
+    def scanner(self, columns: Sequence[str] | None = None, filter: Any = None, **_: Any) -> Any:
+        result = pa.schema([self._schema.field(name) for name in columns or self._schema.names])
+        batches = self._scan(result, filter)
+        self._session.scans.append(batches)
+        return SimpleNamespace(to_reader=lambda: pa.RecordBatchReader.from_batches(result, batches))
+
+    def _scan(self, result: Any, expression: Any) -> Generator[Any]:
+        session = self._session
+        try:
+            bounds = Bounds(expression, self._schema)
+            needed = pa.schema([f for f in self._schema if f.name in result.names or bounds.mentions(f.name)])
+            times_ms = bounds.times_ms()
+            for batch in self._read(self._matching_offsets(bounds, times_ms)):
+                session.fetched += batch.num_rows
+                if times_ms != ALL_TIMES_MS:
+                    stamps = batch["timestamp"].cast(pa.int64())
+                    is_early = pc.and_(pc.less(stamps, times_ms.start), times_ms.start > ALL_TIMES_MS.start)
+                    is_late = pc.and_(pc.greater_equal(stamps, times_ms.stop), times_ms.stop < ALL_TIMES_MS.stop)
+                    batch = batch.filter(pc.invert(pc.or_(is_early, is_late)).fill_null(True))
+                session.decoded += batch.num_rows
+                for rows in self._rows.batches(batch, needed, session.on_error):
+                    table = pa.table(rows) if expression is None else pa.table(rows).filter(expression)
+                    yield from table.select(result.names).to_batches()
+        except Exception as error:
+            session.failure = error  # DuckDB keeps only its text
+            raise
+
+    def _matching_offsets(self, bounds: Bounds, times_ms: range) -> dict[int, range]:
+        """An upper limit on time cannot end the reading, because timestamps need not increase."""
+        for index in self._offline:
+            if bounds.offsets(index, range(2**62)):
+                raise self._offline_error(index)
+        found = {index: bounds.offsets(index, offsets) for index, offsets in self._offsets.items() if times_ms}
+        wanted = {TopicPartition(self._name, index): times_ms.start for index, offsets in found.items() if offsets}
+        if wanted and times_ms.start > 0 and not bounds.matches_no_timestamp():
+            for (_, index), first in self._session.admin.offsets.list_offsets(wanted).items():
+                offsets = found[index]
+                found[index] = range(max(first.offset, offsets.start), offsets.stop if first.offset >= 0 else 0)
+        return found
+
+
+class Session:
+    """A DuckDB database in memory, in which each unknown table name is looked up as a topic. Use `with`.
+
+    Args:
+        client: `servers`, and other settings for the Kafka clients.
+        schemas: The registry, if there is one.
+        on_error: Called with each record that cannot be decoded. The record is skipped if it returns.
+        check_sample: Called with each topic's name and some of its values, each with its headers. It may raise.
+        isolated_bytes: For untrusted queries: DuckDB's memory limit. Only a single query is then accepted, and it has
+            no access to files, the network, extensions or settings.
+
+    Attributes:
+        fetched: The number of records that the queries have read.
+        decoded: How many of them passed the filters on time.
+    """
+
+    def __init__(
+        self,
+        client: Mapping[str, Any],
+        schemas: Schemas | None,
+        on_error: OnError,
+        *,
+        check_sample: Callable[[str, Iterable[tuple[bytes, Any]]], None] | None = None,
+        isolated_bytes: int | None = None,
+    ) -> None:
+        self.client, self.schemas, self.on_error = client, schemas, on_error
+        self.check_sample, self._is_isolated = check_sample, isolated_bytes is not None
+        self.fetched = self.decoded = 0
+        self.failure: Exception | None = None
+        self.scans: list[Generator[Any]] = []
+        self._exit = ExitStack()
+        self._tables: set[str] = set()
+        config: dict[str, Any] = {"python_enable_replacements": False, "threads": usable_processors()}
+        self._database = duckdb.connect(config=config if self._is_isolated else config | self._writable_directories())
+        limits = [] if isolated_bytes is None else [f"memory_limit = '{isolated_bytes} bytes'", *_ISOLATION]
+        self._database.sql("SET enable_progress_bar = false")
+        for setting in ("TimeZone = 'UTC'", *limits):
+            self._database.sql(f"SET GLOBAL {setting}")
+
+    def _writable_directories(self) -> dict[str, str]:
+        """Replace the directories for DuckDB's spilled data and extensions if they are read-only, as in a container."""
+        defaults = {"temp_directory": "."}
+        if not os.path.exists(os.path.expanduser("~/.duckdb")):  # it may hold installed extensions and secrets
+            defaults["home_directory"] = os.path.expanduser("~")
+        names = [name for name, default in defaults.items() if not os.access(default, os.W_OK)]
+        with suppress(OSError):  # most queries need neither
+            return {name: self._exit.enter_context(TemporaryDirectory(prefix="ottla-sql-")) for name in names}
+        return {}
+
+    def __enter__(self) -> Session:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        with self._exit:
+            self._database.close()
+            for scan in self.scans:  # LIMIT leaves them unfinished
+                with suppress(ValueError):  # still running after an interruption
+                    scan.close()
+
+    @cached_property
+    def admin(self) -> Admin:
+        settings = {name: value for name, value in self.client.items() if name != "servers"}
+        return self._exit.enter_context(Admin(self.client["servers"], **settings))
+
+    @cached_property
+    def _topics(self) -> list[str]:
+        return sorted(topic.name for topic in self.admin.topics.list_topics())
+
+    @contextmanager
+    def query(self, text: str) -> Iterator[Result | None]:
+        """Run statements, and yield the last one's result, or None if it is no query. Read the result in the block.
+
+        Raises:
+            QueryError: A statement is invalid or has failed.
+            KafkaError: A topic cannot be read.
+            ConnectionError: The schema registry is unavailable.
+        """
+        try:
+            statements = self._database.extract_statements(text)
+            if not statements:
+                raise QueryError("the query is empty")
+            if self._is_isolated and (len(statements) > 1 or statements[0].type.name not in _QUERIES):
+                raise QueryError("only one query is allowed here, such as SELECT, DESCRIBE or SUMMARIZE")
+            for statement in statements[:-1]:
+                self._execute(statement.query, text).fetchall()
+            cursor = self._execute(statements[-1].query, text)
+            if statements[-1].type.name in (*_QUERIES, "CALL", "PRAGMA", "EXECUTE"):
+                yield Result(cursor)
+            else:
+                cursor.fetchall()
+                yield None
+        except (duckdb.Error, pa.ArrowException, OSError) as error:
+            if self.failure is not None:
+                raise self.failure from self.failure.__cause__
+            if isinstance(error, OSError) and (type(error) is not OSError or error.errno is not None):
+                raise  # Arrow reports DuckDB's errors as a plain OSError
+            raise QueryError(str(error).strip()) from None
+
+    def _execute(self, statement: str, text: str) -> Any:
+        if re.fullmatch(r"\s*show\s+(tables|topics)\s*;?\s*", statement, re.IGNORECASE):
+            names = [name for name in self._topics if not is_service_topic(name)]
+            return self._database.execute("SELECT unnest(?::VARCHAR[]) AS name", [names])
+        for name in re.findall(r'"([\w-]+(?:\.[\w-]+)*\.(?:csv|json|jsonl|parquet|avro|db))"', statement):
+            if name in self._topics and name not in self._tables:  # DuckDB would look for a file
+                self._add_table(name, text)
+        while True:
+            try:
+                return self._database.execute(statement)
+            except duckdb.CatalogException as error:
+                if (missing := _MISSING_TABLE.search(str(error))) is None or missing[1] in self._tables:
+                    raise
+                if missing[2]:
+                    raise QueryError(f'put a topic name with dots in double quotes: "{missing[1]}"') from None
+                self._add_table(missing[1], text)
+
+    def _add_table(self, name: str, text: str) -> None:
+        same = [topic for topic in self._topics if topic.lower() == name.lower()]
+        if not same:
+            near = "".join(f' Did you mean "{topic}"?' for topic in get_close_matches(name, self._topics, 1))
+            raise QueryError(f"there is no topic {name}, or you may not describe it.{near} SHOW TABLES lists them.")
+        if len(same) > 1 and [one for one in same if re.search(rf"\b{re.escape(one)}\b", text)] != [name]:
+            raise QueryError(f"SQL cannot tell the topics {' and '.join(same)} apart: name exactly one of them")
+        raw_columns = [column for column in RAW if re.search(rf"\b{column}\b", text, re.IGNORECASE)]
+        try:
+            table = _Topic(self, name if name in same else same[0], raw_columns)
+        except ValueError as error:
+            raise QueryError(f"{name} has no columns: {error}") from None
+        self._database.register(name, table)
+        self._tables.add(name)
+
+
+def cell_text(value: Any) -> str:
+    """Return a value of a result as text. Lists and structs become JSON, and bytes Base64."""
+    if isinstance(value, str | float):
+        return str(value)
+    text = to_json(value).decode()
+    return text[1:-1] if text.startswith('"') else text
