@@ -23,7 +23,7 @@ APPLICATIONS = {
     "weblate-2026.10.1": {"celery": "5.6.3", "django": "6.0.9", "redis": "6.4.0"},
 }
 """The newest versions that each application allowed in December 2026, where newer ones existed."""
-NEEDS_NEWER = {("iceberg-core", "pyarrow")}
+NEEDS_NEWER = {("iceberg", "pyarrow")}
 """An extra and a package for which pyproject.toml gives the reason."""
 
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import random
 from datetime import UTC, date, datetime, time
 from decimal import Decimal
 from functools import cache
@@ -12,9 +11,8 @@ from typing import Any
 import pyarrow as pa
 import pytest
 
-from ottla._columns import batches, stored
 from ottla._columns.arrow import array_of
-from ottla._columns.batches import decode
+from ottla._columns.decode import decode
 from ottla._columns.inference import inferred
 from ottla._schemas.formats.avro_codec import AvroCodec
 from ottla._schemas.formats.json_codec import JsonCodec
@@ -124,37 +122,6 @@ def json_case() -> tuple[Any, list[bytes]]:
 CASES = [avro_case, protobuf_case, json_case]
 
 
-@pytest.mark.parametrize("case", CASES)
-def test_the_libraries_agree_with_the_codec(case: Any, monkeypatch: pytest.MonkeyPatch) -> None:
-    codec, valid = case()
-    payloads = [*valid, None, *valid[::-1]]
-    with monkeypatch.context() as patch:
-        patch.setattr(batches._Source, "_read", None)
-        at_once = rows(codec, payloads)
-    monkeypatch.setattr(batches._Source, "_at_once", lambda *_: None)
-    assert at_once == rows(codec, payloads)
-
-
-@pytest.mark.parametrize("case", CASES)
-def test_the_libraries_accept_nothing_else_than_the_codec(case: Any, monkeypatch: pytest.MonkeyPatch) -> None:
-    def outcome(payload: bytes) -> Any:
-        try:
-            return decode(codec, pa.array([valid[0], payload]), codec.type)
-        except ValueError:
-            return None
-
-    (codec, valid), rng = case(), random.Random(0)
-    changed = [valid[1] + b"\0", valid[1][:-1], valid[1] + valid[-1][1:]]
-    for _ in range(40):
-        at = rng.randrange(1, len(valid[1]))
-        changed.append(valid[1][:at] + bytes([valid[1][at] ^ 1 << rng.randrange(8)]) + valid[1][at + 1 :])
-    at_once = list(map(outcome, changed))
-    monkeypatch.setattr(batches._Source, "_at_once", lambda *_: None)
-    for payload, found in zip(changed, at_once, strict=True):
-        expected = outcome(payload)
-        assert found == expected if found and expected else found is expected, payload
-
-
 def test_wide_numbers_keep_their_values() -> None:
     (codec, payloads), (other, more) = protobuf_case(), avro_case()
     row = rows(codec, payloads[1:])[0]
@@ -162,10 +129,7 @@ def test_wide_numbers_keep_their_values() -> None:
     assert rows(other, more[:1])[0]["wide"] == f"{10**34}.{'0' * 30}"
 
 
-@pytest.mark.parametrize("is_per_record", [False, True])
-def test_a_union_keeps_its_branch(is_per_record: bool, monkeypatch: pytest.MonkeyPatch) -> None:
-    if is_per_record:
-        monkeypatch.setattr(batches._Source, "_at_once", lambda *_: None)
+def test_a_union_keeps_its_branch() -> None:
     union = [record("bank.Deposit", amount="int"), record("bank.Withdrawal", amount="int")]
     nested = [row["event"] for row in rows(avro(record("R", event=union)), [b"\0\2", b"\2\2"])]
     assert nested == [{"Deposit": {"amount": 1}, "Withdrawal": None}, {"Deposit": None, "Withdrawal": {"amount": 1}}]
@@ -236,13 +200,6 @@ def test_nulls_of_a_wide_record_count_towards_the_size_of_a_batch() -> None:
     codec = avro(record("R", all={"type": "array", "items": ["null", wide]}))
     with pytest.raises(ValueError, match="expands to more"):
         rows(codec, [codec.write({"all": [None] * 20_000})])
-
-
-def test_a_large_message_is_left_to_the_codec() -> None:
-    codec, note = protobuf("message R {string note = 1;}"), "x" * stored.MESSAGE_BYTES_MAX
-    with pytest.raises(stored.Undecided):
-        stored.from_protobuf(pa.array([codec.write({"note": note})[1:]]), codec.type)
-    assert rows(codec, [codec.write({"note": note})]) == [{"note": note}]
 
 
 def test_text_is_not_read_as_base64_after_its_field_became_a_decimal() -> None:

@@ -145,7 +145,7 @@ KERBEROS_CLIENT = "from ottla.client import Admin; Admin('k:1', security_protoco
 TABLES_SYNC = "ottla tables sync t --location table --until-end -b {servers}"
 EXTRAS = {
     "arrow": Extra(
-        "_columns.records _columns.arrow _columns.batches _columns.stored sql.decoded",
+        "_columns.records _columns.arrow _columns.builder _columns.decode _columns.groups sql.decoded",
         python("import ottla; ottla.scan('t', servers='{servers}').to_arrow()"),
         program("arrow_columns.py"),
     ),
@@ -173,8 +173,7 @@ EXTRAS = {
         {"hdfs.url": "http://namenode:9870", "format": "parquet"},
         is_loaded_without_extra=True,
     ),
-    "iceberg": Extra("connect.connectors.iceberg", TABLES_SYNC, program("iceberg_table.py avro protobuf")),
-    "iceberg-core": Extra("connect.connectors.iceberg", None, program("iceberg_table.py json_schema")),
+    "iceberg": Extra("connect.connectors.iceberg", TABLES_SYNC, program("iceberg_table.py avro protobuf json_schema")),
     "kerberos": Extra(
         "_auth.kerberos",
         python(KERBEROS_CLIENT),

@@ -78,6 +78,10 @@ class Budget:
     def __init__(self, size_bytes: int = EXPANDED_BYTES_MAX) -> None:
         self._limit, self.spent = size_bytes, 0
 
+    @property
+    def left(self) -> int:
+        return self._limit - self.spent
+
     def spend(self, size_bytes: int) -> None:
         self.spent += size_bytes
         if self.spent > self._limit:

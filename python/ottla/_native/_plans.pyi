@@ -3,6 +3,7 @@
 from collections.abc import Callable, Sequence
 from typing import Any, final
 
+from ottla._columns.builder import Column
 from ottla._schemas.formats.plan import Node
 
 @final
@@ -65,3 +66,68 @@ class InstanceBuilder:
         cls, kind: type, style: str, fields: Sequence[tuple[Any, ...]], validate: Callable[[Any], Any]
     ) -> InstanceBuilder: ...
     def __call__(self, value: Any, /) -> Any: ...
+
+@final
+class ColumnBuffers:
+    """The buffers of one column in Arrow's layout. A deferred cell, which Python converts, is null in them."""
+
+    @property
+    def length(self) -> int: ...
+    @property
+    def validity(self) -> bytes | None: ...
+    @property
+    def offsets(self) -> bytes | None: ...
+    @property
+    def data(self) -> bytes: ...
+    @property
+    def children(self) -> list[ColumnBuffers]: ...
+    @property
+    def nanos(self) -> bytes | None:
+        """As int32, each time's fraction of a second, or 0 if microseconds suffice. None if they suffice for all."""
+
+    @property
+    def order(self) -> bytes | None:
+        """As int32, the index of each cell if the deferred ones are appended to the column. None without any."""
+
+    @property
+    def has_repeated_keys(self) -> bool:
+        """Whether a map may have a key twice."""
+
+    @property
+    def has_other_fields(self) -> bool:
+        """Whether an object of JSON has a field for which this struct has no child."""
+
+    @property
+    def deferred_count(self) -> int: ...
+    def deferred(self, index: int) -> Any:
+        """Return a deferred cell: what the plan reads, the bytes of JSON, or `UNSET` for a field that JSON lacks.
+
+        Raises:
+            ValueError: The cell is invalid.
+        """
+
+def read_columns(
+    reader: PlanReader | None,
+    column: Column,
+    offsets: memoryview,
+    data: memoryview,
+    *,
+    budget_bytes: int,
+    is_strict: bool,
+) -> tuple[ColumnBuffers | None, int]:
+    """Decode the payloads in the buffers of a binary Arrow column. It releases the GIL.
+
+    Args:
+        reader: The plan that reads the writer's schema as itself, or None for JSON.
+        column: The column to fill. Fields that it has no child for are skipped.
+        offsets: Where each payload begins, and where the last one ends, as int32.
+        data: The payloads.
+        budget_bytes: The limit for the elements of lists and maps, each of which counts as `element_bytes`.
+        is_strict: A JSON payload with a field that has no column is deferred.
+
+    Returns:
+        The buffers and the bytes spent, or None and more than the budget.
+
+    Raises:
+        ValueError: An Avro or Protobuf payload is malformed. Malformed JSON is deferred.
+    """

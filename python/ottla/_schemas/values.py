@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import base64
+import json
 import reprlib
 from collections.abc import Callable, Mapping
 from contextlib import suppress
@@ -127,6 +128,17 @@ def from_text(text: bytes, type_: Type) -> Any:
         return _decode_exactly(text)
     except (msgspec.DecodeError, RecursionError) as error:
         raise ValueError(f"the text is not JSON: {error}") from None
+
+
+def exact_json(data: bytes) -> Any:
+    """Parse JSON without rounding its numbers, or raise `ValueError`."""
+    try:
+        try:
+            return _decode_exactly(data)
+        except msgspec.DecodeError:  # such as NaN
+            return json.loads(data, parse_float=Decimal)
+    except (ValueError, ArithmeticError, RecursionError) as error:
+        raise ValueError(f"the value is not JSON: {error}") from None
 
 
 def is_finite(value: Any) -> bool:

@@ -6,7 +6,6 @@ count.
 
 from __future__ import annotations
 
-import logging
 import math
 import os
 import resource
@@ -71,19 +70,6 @@ class Outcome(msgspec.Struct, kw_only=True):
     skipped: int = 0
     first_skipped: str = ""
     topics: dict[str, Columns] = {}
-    fallbacks: list[str] = []
-    """The warnings of the batch decoders, for the console's log."""
-
-
-class _Fallbacks(logging.Handler):
-    """Adds warnings to an outcome, because the console shows this process's own log only if it fails."""
-
-    def __init__(self, outcome: Outcome) -> None:
-        super().__init__(logging.WARNING)
-        self._outcome = outcome
-
-    def emit(self, record: logging.LogRecord) -> None:
-        self._outcome.fallbacks.append(record.getMessage())
 
 
 def _limit(job: Job) -> None:
@@ -107,7 +93,6 @@ def run(job: Job) -> Outcome:
     from ottla.sql.session import QueryError, Session
 
     outcome, skipped = Outcome(), set[tuple[str, int, int]]()
-    logging.getLogger("ottla.client.decoders").addHandler(_Fallbacks(outcome))
 
     def on_error(record: ConsumerRecord, error: Exception) -> None:
         text = f"{record.topic}-{record.partition} at offset {record.offset} cannot be decoded: {error}"

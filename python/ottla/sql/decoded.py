@@ -17,10 +17,11 @@ import pyarrow.compute as pc
 from msgspec.structs import replace
 
 from ottla._columns.arrow import arrow_type, type_of_arrow, values_of
-from ottla._columns.batches import by_schema, decode, exact_json, gathered, sampled, with_ids, writer_types
 from ottla._columns.cells import Budget, TooLarge, Undeclared
 from ottla._columns.column_names import METADATA, RAW, column_names
+from ottla._columns.decode import decode, sampled
 from ottla._columns.extension import grafted
+from ottla._columns.groups import by_schema, gathered, with_ids, writer_types
 from ottla._columns.inference import inferred
 from ottla._columns.records import record_batch
 from ottla._common import fast_json
@@ -34,7 +35,7 @@ from ottla._schemas.registry.pending import RegistryUnavailable
 from ottla._schemas.registry.subjects import subject_for
 from ottla._schemas.resolution import branch_for, branches_of, flattened, has_columns, merged, row_type
 from ottla._schemas.types import ANY, NODES_MAX, NULL, Type
-from ottla._schemas.values import EXPANDED_BYTES_MAX, TooFine, to_text, width_of
+from ottla._schemas.values import EXPANDED_BYTES_MAX, TooFine, exact_json, to_text, width_of
 from ottla.client._consumer.decoding import DecodeError, OnDecodeError, dead_letter_headers
 from ottla.client._network.signal import block
 from ottla.client._producer.dead_letters import write_dead_letter

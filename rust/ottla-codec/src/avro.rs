@@ -12,18 +12,47 @@ pub fn values_max(bytes: usize) -> usize {
 }
 
 /// Reads one datum, which must fill the data, with the first node of a valid plan.
-pub fn read<B: Build>(plan: &[Node<B::Constant>], build: &B, mut data: &[u8]) -> Built<B> {
+pub fn read<B: Build>(plan: &[Node<B::Constant>], build: &B, data: &[u8]) -> Built<B> {
+    read_node(plan, build, 0, data)
+}
+
+/// Like `read`, with the node at this index.
+pub fn read_node<B: Build>(plan: &[Node<B::Constant>], build: &B, index: usize, mut data: &[u8]) -> Built<B> {
     let values_left = values_max(data.len());
     let mut reader = Reader {
         plan,
         build,
         values_left,
     };
-    let value = reader.value(0, &mut data, 0)?;
-    if !data.is_empty() {
-        return fail(format!("is too long: {} bytes follow the Avro value", data.len()));
-    }
+    let value = reader.value(index, &mut data, 0)?;
+    ensure_end(data)?;
     Ok(value)
+}
+
+#[inline]
+pub(crate) fn ensure_end<E>(rest: &[u8]) -> Outcome<(), E> {
+    if !rest.is_empty() {
+        return fail(format!("is too long: {} bytes follow the Avro value", rest.len()));
+    }
+    Ok(())
+}
+
+#[inline]
+pub(crate) fn count_value<E>(values_left: &mut usize) -> Outcome<(), E> {
+    let Some(left) = values_left.checked_sub(1) else {
+        return fail("has too many values that take no bytes");
+    };
+    *values_left = left;
+    Ok(())
+}
+
+/// Reads the position of a union's branch.
+#[inline]
+pub(crate) fn branch<C, E>(union: &Node<C>, data: &mut &[u8]) -> Outcome<usize, E> {
+    match long(data)? as usize {
+        at if at < union.parts.len() => Ok(at),
+        _ => fail("has a branch that its union lacks"),
+    }
 }
 
 struct Reader<'a, B: Build> {
@@ -33,12 +62,12 @@ struct Reader<'a, B: Build> {
 }
 
 #[inline]
-fn long<E>(data: &mut &[u8]) -> Outcome<i64, E> {
+pub(crate) fn long<E>(data: &mut &[u8]) -> Outcome<i64, E> {
     varint(data).map(from_zigzag)
 }
 
 #[inline]
-fn bytes<'a, E>(data: &mut &'a [u8], size: Option<usize>) -> Outcome<&'a [u8], E> {
+pub(crate) fn bytes<'a, E>(data: &mut &'a [u8], size: Option<usize>) -> Outcome<&'a [u8], E> {
     match size.map_or_else(|| long(data).map(usize::try_from), |size| Ok(Ok(size)))? {
         Ok(size) => take(data, size),
         Err(_) => fail("has a negative length"),
@@ -46,7 +75,7 @@ fn bytes<'a, E>(data: &mut &'a [u8], size: Option<usize>) -> Outcome<&'a [u8], E
 }
 
 /// Returns the number of items in the next block of an array or a map.
-fn block<E>(data: &mut &[u8]) -> Outcome<u64, E> {
+pub(crate) fn block<E>(data: &mut &[u8]) -> Outcome<u64, E> {
     let count = long(data)?;
     if count < 0 {
         long(data)?; // the size of the block
@@ -61,10 +90,7 @@ impl<B: Build> Reader<'_, B> {
             return fail("is nested too deeply");
         }
         if !matches!(node.kind, Kind::Union | Kind::Call) {
-            let Some(left) = self.values_left.checked_sub(1) else {
-                return fail("has too many values that take no bytes");
-            };
-            self.values_left = left;
+            count_value(&mut self.values_left)?;
         }
         match node.kind {
             Kind::Record => {
@@ -78,10 +104,7 @@ impl<B: Build> Reader<'_, B> {
                 }
                 Ok(record)
             }
-            Kind::Union => match long(data)? {
-                at if (at as usize) < node.parts.len() => self.value(node.parts[at as usize].node, data, depth + 1),
-                _ => fail("has a branch that its union lacks"),
-            },
+            Kind::Union => self.value(node.parts[branch(node, data)?].node, data, depth + 1),
             Kind::Array => {
                 let mut items = Vec::new();
                 while let count @ 1.. = block(data)? {

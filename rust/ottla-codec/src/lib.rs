@@ -5,10 +5,11 @@
 
 pub mod avro;
 pub mod calendar;
+pub mod columns;
 pub mod decimal;
 pub mod protobuf;
 
-/// What a node reads or writes. `python/ottla/_schemas/plan.py` describes each.
+/// What a node reads or writes. `python/ottla/_schemas/formats/plan.py` describes each.
 #[allow(missing_docs)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
@@ -142,6 +143,34 @@ pub struct Part<C> {
     pub default: Option<C>,
 }
 
+impl<C> Node<C> {
+    /// Returns a copy without the objects of the builder.
+    pub fn without_objects(&self) -> Node<()> {
+        let part = |part: &Part<C>| Part {
+            node: part.node,
+            name: (),
+            label: part.label.clone(),
+            shape: part.shape,
+            number: part.number,
+            oneof: part.oneof,
+            is_group: part.is_group,
+            default: None,
+        };
+        Node {
+            kind: self.kind,
+            parts: self.parts.iter().map(part).collect(),
+            object: (),
+            label: self.label.clone(),
+            size: self.size,
+            unit_us: self.unit_us,
+            scale: self.scale,
+            precision: self.precision,
+            encoding: self.encoding,
+            data: self.data.clone(),
+        }
+    }
+}
+
 /// Returns whether all indexes are in range and each node has the parts that its kind needs. Readers rely on it.
 pub fn is_valid<C>(plan: &[Node<C>]) -> bool {
     let is_entry = |node: &Node<C>| node.kind == Kind::Record && node.parts.len() == 2;
@@ -255,6 +284,14 @@ fn take_array<const N: usize, E>(data: &mut &[u8]) -> Outcome<[u8; N], E> {
 
 #[inline]
 fn varint<E>(data: &mut &[u8]) -> Outcome<u64, E> {
+    if let [byte @ ..0x80, rest @ ..] = *data {
+        *data = rest;
+        return Ok(u64::from(*byte));
+    }
+    long_varint(data)
+}
+
+fn long_varint<E>(data: &mut &[u8]) -> Outcome<u64, E> {
     let mut number = 0;
     for shift in 0..10 {
         let byte = take(data, 1)?[0];

@@ -44,26 +44,31 @@ pub fn wire_type<C>(node: &Node<C>) -> u64 {
 
 /// Reads a message with the first node of a valid plan.
 pub fn read<B: Build>(plan: &[Node<B::Constant>], build: &B, data: &[u8]) -> Built<B> {
+    read_node(plan, build, 0, 0, data)
+}
+
+/// Like `read`, with the node at this index. A number is given as its bits.
+pub fn read_node<B: Build>(plan: &[Node<B::Constant>], build: &B, index: usize, bits: u64, data: &[u8]) -> Built<B> {
     let fields_left = fields_max(data.len());
     Reader {
         plan,
         build,
         fields_left,
     }
-    .value(0, 0, data, 0)
+    .value(index, bits, data, 0)
 }
 
 /// One occurrence of a field. It has bits or bytes, depending on its wire type.
 #[derive(Clone, Copy, Default)]
-struct Item<'a> {
-    number: i64,
-    wire: u64,
-    bits: u64,
-    bytes: &'a [u8],
+pub(crate) struct Item<'a> {
+    pub number: i64,
+    pub wire: u64,
+    pub bits: u64,
+    pub bytes: &'a [u8],
 }
 
 #[inline]
-fn bits<E>(data: &mut &[u8], wire: u64) -> Outcome<u64, E> {
+pub(crate) fn bits<E>(data: &mut &[u8], wire: u64) -> Outcome<u64, E> {
     match wire {
         wire::VARINT => varint(data),
         wire::FIXED64 => take_array(data).map(u64::from_le_bytes),
@@ -73,7 +78,9 @@ fn bits<E>(data: &mut &[u8], wire: u64) -> Outcome<u64, E> {
 }
 
 /// Reads a field, or the end of the group with the number `open`.
-fn item<'a, E>(data: &mut &'a [u8], open: i64, depth: usize) -> Outcome<Item<'a>, E> {
+#[allow(clippy::inline_always)] // a call would cost as much as the field
+#[inline(always)]
+pub(crate) fn item<'a, E>(data: &mut &'a [u8], open: i64, depth: usize) -> Outcome<Item<'a>, E> {
     let tag = varint(data)?;
     let (number, wire) = ((tag >> 3) as i64, tag & 7);
     let mut found = Item {
@@ -84,17 +91,24 @@ fn item<'a, E>(data: &mut &'a [u8], open: i64, depth: usize) -> Outcome<Item<'a>
     match wire {
         _ if !(1..1 << 29).contains(&number) => return fail("has an invalid field number"),
         wire::LENGTH => found.bytes = varint(data).and_then(|size| take(data, size as usize))?,
-        wire::GROUP if depth >= DEPTH_MAX => return fail("is nested too deeply"),
-        wire::GROUP => {
-            let all = *data;
-            while item(data, number, depth + 1)?.wire != wire::GROUP_END {
-                found.bytes = &all[..all.len() - data.len()];
-            }
-        }
+        wire::GROUP => found.bytes = group(data, number, depth)?,
         wire::GROUP_END if number == open => {}
         _ => found.bits = bits(data, wire)?,
     }
     Ok(found)
+}
+
+/// Reads the content of a group, and its end.
+#[inline(never)]
+fn group<'a, E>(data: &mut &'a [u8], number: i64, depth: usize) -> Outcome<&'a [u8], E> {
+    if depth >= DEPTH_MAX {
+        return fail("is nested too deeply");
+    }
+    let (all, mut size) = (*data, 0);
+    while item(data, number, depth + 1)?.wire != wire::GROUP_END {
+        size = all.len() - data.len();
+    }
+    Ok(&all[..size])
 }
 
 /// What a message has for one field.
@@ -110,14 +124,14 @@ struct Reader<'a, B: Build> {
     fields_left: usize,
 }
 
-fn symbol<C>(node: &Node<C>, bits: u64) -> Option<&Part<C>> {
+pub(crate) fn symbol<C>(node: &Node<C>, bits: u64) -> Option<&Part<C>> {
     let at = node
         .parts
         .binary_search_by_key(&i64::from(bits as i32), |part| part.number);
     at.ok().map(|at| &node.parts[at])
 }
 
-fn is_ignored<C>(node: &Node<C>, bits: u64) -> bool {
+pub(crate) fn is_ignored<C>(node: &Node<C>, bits: u64) -> bool {
     node.encoding == Encoding::Closed && symbol(node, bits).is_none()
 }
 

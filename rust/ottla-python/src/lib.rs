@@ -44,7 +44,7 @@ mod _native {
     use pyo3::types::PyDict;
 
     #[pymodule_export]
-    use crate::codec::{InstanceBuilder, PlanReader, PlanWriter, SchemaReader};
+    use crate::codec::{ColumnBuffers, InstanceBuilder, PlanReader, PlanWriter, SchemaReader, read_columns};
     #[pymodule_export]
     use crate::commits::CommitGate;
     #[pymodule_export]

@@ -262,7 +262,7 @@ def test_records_that_expand_are_committed_before_the_end_of_their_batch(
     lab: Lab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(Budget.__init__, "__defaults__", (250_000,))
-    monkeypatch.setattr("ottla._columns.batches.EXPANDED_BYTES_MAX", 250_000)
+    monkeypatch.setattr("ottla._columns.decode.EXPANDED_BYTES_MAX", 250_000)
     monkeypatch.setattr("ottla.connect.connectors.iceberg.task.EXPANDED_BYTES_MAX", 0)
     lab.write({"a": [{f"f{number}": 1 for number in range(50)}]})
     lab.synced()

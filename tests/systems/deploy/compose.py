@@ -151,7 +151,7 @@ def extras(container: Container) -> None:
     ):
         done = container.run("ottla", "sql", query, "-b", "localhost:9092")
         assert expected in done.stdout, done
-    done = container.run("python", "-c", "import ottla.connect.connectors.iceberg.task, ptars, pyruhvro")
+    done = container.run("python", "-c", "import ottla.connect.connectors.iceberg.task")
     assert done.returncode == 0, done
 
 

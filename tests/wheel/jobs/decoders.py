@@ -3,7 +3,7 @@
 import os
 import subprocess
 
-DECODERS = {"avro": "pyruhvro", "protobuf": "ptars", "json_schema": "pyarrow"}
+DECODERS = {"avro": "native AVRO", "protobuf": "native PROTOBUF", "json_schema": "native JSON"}
 
 
 def run_with_batch_decoder(format: str, *command: str) -> str:
@@ -13,5 +13,6 @@ def run_with_batch_decoder(format: str, *command: str) -> str:
     )
     assert done.returncode == 0, done.stderr
     assert f"{DECODERS[format]} decoded 2 records" in done.stderr, done.stderr
+    assert "Python converted 0 values" in done.stderr, done.stderr
     assert "one by one" not in done.stderr, done.stderr
     return done.stdout

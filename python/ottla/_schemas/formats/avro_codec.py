@@ -12,6 +12,7 @@ from typing import Any, Final
 import fastavro
 from msgspec import UNSET
 
+from ottla._native import PlanReader
 from ottla._schemas.classes.models import OBJECT
 from ottla._schemas.formats.avro_plans import Reading, Writing
 from ottla._schemas.formats.avro_types import AVRO_LOGICAL, is_recursive, type_of_avro
@@ -73,14 +74,17 @@ class AvroCodec(Codec):
         return self._revise(type_of_avro(self._schema, self._named))
 
     @cached_property
-    def read_branches(self) -> Read:
+    def read_branches(self) -> PlanReader:
         """Like `read` with `branches`. In a recursive type, which becomes JSON text, only records name their branch."""
         return self._reader("records" if is_recursive(self.type) else "all")
+
+    def plan_of(self, indexes: bytes) -> PlanReader:
+        return self.read_branches
 
     def reader(self, *, names_records: bool = False) -> Read:
         return self._reader("records") if names_records else self.read
 
-    def _reader(self, naming: str) -> Read:
+    def _reader(self, naming: str) -> PlanReader:
         wanted, named = self._target
         return reader_of("AVRO", Reading(self._named, named, naming).node(self._schema, wanted))
 

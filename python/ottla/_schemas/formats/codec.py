@@ -7,6 +7,7 @@ from copy import copy
 from functools import cached_property
 from typing import Any, ClassVar, Final, Protocol
 
+from ottla._native import PlanReader
 from ottla._schemas.formats.plan import PLAIN, Source
 from ottla._schemas.shown import from_shown, to_shown
 from ottla._schemas.types import Type
@@ -75,6 +76,10 @@ class Codec:
     def read_exactly(self) -> Read:
         """Like `read`, but a time has all its digits. See `logical.Nanos`."""
         return self.read
+
+    def plan_of(self, indexes: bytes) -> PlanReader:
+        """Return the plan of `read_branches` for Avro, or for the Protobuf message at a position in its file."""
+        raise NotImplementedError
 
     def reader(self, *, names_records: bool = False) -> Read:
         """Return `read`. With `names_records`, each record of a union that has several is a `Branch`."""

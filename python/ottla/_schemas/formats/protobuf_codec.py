@@ -11,6 +11,7 @@ from typing import Any, Final
 
 from google.protobuf import descriptor_pb2
 
+from ottla._native import PlanReader
 from ottla._schemas.classes.models import OBJECT
 from ottla._schemas.formats import protobuf_types
 from ottla._schemas.formats.codec import Codec, Read, Write
@@ -47,7 +48,7 @@ class ProtobufCodec(Codec):
         self._pool = pool_of(files)
         described = self._pool.FindFileByName(files[-1].name).message_types_by_name
         self._messages = [described[message.name] for message in files[-1].message_type]
-        self._readers: dict[tuple[tuple[int, ...], bool], Read] = {}
+        self._readers: dict[tuple[tuple[int, ...], bool], PlanReader] = {}
         self.read = partial(self._read, False)
 
     def message_type(self, path: Sequence[int]) -> Any:
@@ -93,7 +94,7 @@ class ProtobufCodec(Codec):
             return self._pool.FindMessageTypeByName(name)
         return None
 
-    def message_reader(self, path: tuple[int, ...], *, is_exact: bool = False) -> Read:
+    def message_reader(self, path: tuple[int, ...], *, is_exact: bool = False) -> PlanReader:
         """Return the reader for the messages of one type, without their position."""
         if (read := self._readers.get((path, is_exact))) is None:
             if len(self._readers) >= READERS_MAX:
@@ -101,6 +102,9 @@ class ProtobufCodec(Codec):
             root = Reading(is_exact=is_exact).message(self.message_type(path))
             read = self._readers[path, is_exact] = reader_of("PROTOBUF", root)
         return read
+
+    def plan_of(self, indexes: bytes) -> PlanReader:
+        return self.message_reader(read_indexes(indexes)[0], is_exact=True)
 
     @cached_property
     def read_exactly(self) -> Read:

@@ -7,7 +7,6 @@ import os
 import signal
 import sys
 from collections.abc import Mapping
-from functools import lru_cache
 from importlib.util import find_spec
 from typing import Any, Final
 
@@ -121,10 +120,7 @@ async def _in_process(job: Job) -> Outcome:
         env=os.environ | _ENVIRONMENT,
     )
     if done.returncode == 0:
-        outcome = msgspec.json.decode(done.stdout, type=Outcome)
-        for text in outcome.fallbacks:
-            _warn_once(text)
-        return outcome
+        return msgspec.json.decode(done.stdout, type=Outcome)
     if done.returncode == -signal.SIGALRM:
         advice = "Filter on _timestamp, _offset or _partition, or use ottla sql."
         return Outcome(status=504, failure=f"The query exceeded the time limit of {job.timeout_s:g} s. {advice}")
@@ -132,12 +128,6 @@ async def _in_process(job: Job) -> Outcome:
     return Outcome(
         status=400, failure="The query has failed, probably for lack of memory. Narrow it, or use ottla sql."
     )
-
-
-@lru_cache(maxsize=100)
-def _warn_once(text: str) -> None:
-    """Each query has a new process, which would repeat the warning."""
-    log.warning("%s", text)
 
 
 ROUTES: Final[Mapping[str, Handler]] = {"GET /sql": sql, "GET /sql/columns": columns}

@@ -1,10 +1,13 @@
-//! Runs the plans of `ottla._schemas.plan` between bytes and Python objects.
+//! Runs the plans of `ottla._schemas.formats.plan` between bytes and Python objects.
 
 mod avro;
 mod build;
+mod columns;
 mod inspect;
 mod protobuf;
 mod reading;
+
+use std::sync::OnceLock;
 
 use ottla_codec::{Encoding, Fault, Kind, Node, Part, Problem, Shape, is_valid};
 use pyo3::exceptions::{PyException, PyValueError};
@@ -13,6 +16,7 @@ use pyo3::sync::PyOnceLock;
 use pyo3::types::{PyBytes, PyString};
 use pyo3::{PyTraverseError, PyVisit};
 
+pub use self::columns::{ColumnBuffers, read_columns};
 pub use self::reading::{InstanceBuilder, SchemaReader};
 use crate::streams::serdes::call;
 
@@ -116,6 +120,8 @@ pub struct Plan {
     nodes: Vec<Node<Object>>,
     /// For each node, the function that converts a value which it does not take as it is.
     coercions: Vec<Object>,
+    /// The nodes for the column builder, which runs without the GIL.
+    bare: OnceLock<Vec<Node<()>>>,
     is_avro: bool,
     library: &'static Library,
 }
@@ -130,12 +136,18 @@ impl Plan {
                 .map(|one| node(one, &library.unset))
                 .collect::<PyResult<_>>()?,
             coercions: coercions.collect::<PyResult<_>>()?,
+            bare: OnceLock::new(),
             is_avro: format == "AVRO",
             library,
         };
         is_valid(&plan.nodes)
             .then_some(plan)
             .ok_or_else(|| PyValueError::new_err("the plan is malformed"))
+    }
+
+    fn without_objects(&self) -> &[Node<()>] {
+        self.bare
+            .get_or_init(|| self.nodes.iter().map(Node::without_objects).collect())
     }
 
     #[cold]

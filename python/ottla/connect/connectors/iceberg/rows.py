@@ -12,8 +12,8 @@ import pyarrow.compute as pc
 from msgspec.structs import replace
 
 from ottla._columns.arrow import array_of, struct_of
-from ottla._columns.batches import gathered
 from ottla._columns.cells import Budget, row_bytes
+from ottla._columns.groups import gathered
 from ottla._schemas.keys import identity
 from ottla._schemas.registry.framing import SchemaId, framed, is_framed, split_id
 from ottla._schemas.types import Field, Type
