@@ -19,6 +19,9 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
     """Each Python with the newest dependencies, and the oldest Python with the lowest that pyproject.toml allows."""
     pythons = metafunc.config.getoption("python", None) or []
+    if metafunc.definition.get_closest_marker("oldest_python"):
+        metafunc.parametrize("variant", [Variant(python, "highest") for python in pythons[:1]], ids=str)
+        return
     is_long = metafunc.definition.get_closest_marker("oldest_and_newest")
     variants = [Variant(python, "highest") for python in (pythons[-1:] if is_long else pythons)]
     is_everywhere = metafunc.definition.get_closest_marker("lowest_on_each_python")
