@@ -22,7 +22,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from ottla._columns.arrow import array_of
-from ottla._columns.decode import decode, sampled
+from ottla._columns.decode import decode
+from ottla._columns.sampling import sampled
 from ottla._schemas.formats.protobuf_codec import ProtobufCodec
 from ottla._schemas.types import ANY, Field, Type
 from ottla._schemas.values import exact_json

@@ -20,11 +20,11 @@ from ottla._schemas.values import (
     Converter,
     Mismatch,
     TooFine,
+    json_text,
     key_text,
     of_class,
     to_decimal,
     to_json,
-    to_text,
 )
 
 _CLASSES: Final[Mapping[type, tuple[str, ...]]] = {
@@ -121,7 +121,7 @@ class Cells(Converter):
         return super()._not_null(type_)
 
     def _json(self, value: Any) -> str:
-        self._budget.spend(len(text := to_text(value).decode()))
+        self._budget.spend(len(text := json_text(value)))
         return text
 
     def _collection(self, type_: Type) -> Convert:

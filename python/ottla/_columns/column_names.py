@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+import zlib
 from collections.abc import Sequence
 from typing import Final
 
@@ -9,6 +11,18 @@ METADATA: Final = {"_partition": "partition", "_offset": "offset", "_timestamp":
 """The columns that follow those of the value, and their sources in a batch of undecoded records."""
 RAW: Final = {"_headers": "headers", "_value": "value"}
 """More such columns, which only SQL has."""
+COMPANION: Final = "__json"
+"""The suffix of the column that has, as JSON, the values that a field's own column cannot hold."""
+
+
+def substitute_name(name: str, bytes_max: int = 63) -> str:
+    """Return a column's name for a field whose own name a target does not allow, or cannot tell from another.
+
+    It ends with a checksum, so it depends on no other field and stays the same in each task, file and run.
+    """
+    checksum = f"_{zlib.crc32(name.encode(errors='surrogatepass')) >> 8:06x}"
+    stem = re.sub(r"[^A-Za-z0-9_]", "_", name)[: bytes_max - len(checksum)]
+    return stem + checksum
 
 
 def column_names(fields: Sequence[str]) -> list[str]:

@@ -7,9 +7,8 @@ resolves those columns to the reader's type.
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Collection, Iterable, Iterator
-from contextlib import suppress
-from typing import Any, NamedTuple
+from collections.abc import Collection, Iterable
+from typing import NamedTuple
 
 import pyarrow as pa
 import pyarrow.compute as pc
@@ -18,9 +17,8 @@ from msgspec.structs import replace
 from ottla._columns.arrow import arrow_type, resolved, resolved_fields, struct_of
 from ottla._columns.builder import Builder, each_column
 from ottla._columns.cells import Budget, is_json_text, row_bytes
-from ottla._columns.extension import extended, grafted, has_clocks, nanos_fields
+from ottla._columns.extension import grafted, nanos_fields
 from ottla._columns.groups import WriterGroup, by_writer, gathered
-from ottla._common.fast_json import loads
 from ottla._native import ColumnBuffers
 from ottla._schemas.formats.codec import Codec
 from ottla._schemas.logical import logical_type
@@ -75,31 +73,6 @@ def decode(
         return pa.record_batch({"": payloads}).select([])  # keeps the number of rows
     rows = gathered(parts, len(payloads), arrow_type(row))
     return pa.record_batch(rows.flatten(), names=[field.name for field in row.fields])
-
-
-def sampled(codec: Codec | Type, payloads: pa.BinaryArray) -> list[Type]:
-    """Like `writer_types`, with the further fields that the valid payloads need. See `extension`."""
-    return [_sampled(codec, group) for group in by_writer(codec, payloads)]
-
-
-def _sampled(codec: Codec | Type, group: WriterGroup) -> Type:
-    read: Callable[[bytes], Any] = loads
-    is_open = codec is not group.writer
-    if isinstance(codec, Codec) and codec.format != "JSON":
-        if not has_clocks(group.writer):
-            return group.writer
-        read, is_open = codec.read_branches, False
-    values = _valid_values(read, (group.indexes + payload for payload in group.payloads.to_pylist()))
-    try:
-        return extended(group.writer, values, undeclared=is_open)
-    except (ValueError, RecursionError):
-        return group.writer  # the fault is reported when its record is decoded
-
-
-def _valid_values(read: Callable[[bytes], Any], payloads: Iterable[bytes]) -> Iterator[Any]:
-    for payload in payloads:
-        with suppress(ValueError, RecursionError):
-            yield read(payload)
 
 
 class _Version(NamedTuple):

@@ -13,6 +13,7 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from ottla._columns.inference import FIELDS_MAX, inferred
+from ottla._columns.widening import WIDENED
 from ottla._schemas.logical import logical_type, nanos_of, without_nanos
 from ottla._schemas.resolution import branch_for, branches_of, counterparts, has_columns, is_tagged, merged, row_type
 from ottla._schemas.types import ANY, NANOS, NULL, US, Field, Type
@@ -65,8 +66,9 @@ def _settled(type_: Type) -> Type | None:
         return Type("record", True, fields=fields) if fields else ANY
     if type_.kind == "array":
         return Type("array", True, parts=(_settled(type_.parts[0]) or ANY,))
-    is_fraction = type_.kind == "decimal" and type_.scale
-    return None if type_.kind == "null" else Type("double", True) if is_fraction else replace(type_, nullable=True)
+    if type_.kind == "decimal" and type_.scale:
+        return Type("double", True)
+    return None if type_.kind == "null" else replace(type_, nullable=True)
 
 
 def _with_nanos(record: Type, times: Iterable[Field]) -> Type:
@@ -94,6 +96,8 @@ def nanos_fields(record: Type) -> dict[str, str]:
 
 def grafted(target: Type, source: Type) -> Type:
     """Add the further fields of one version of a type to another. A time also takes over the unit of nanoseconds."""
+    if source.logical == WIDENED and target.wire and source.kind == "any":
+        return source
     if is_tagged(target):
         at = branch_for(source, target.parts)
         return replace(target, parts=tuple(grafted(p, source) if n == at else p for n, p in enumerate(target.parts)))

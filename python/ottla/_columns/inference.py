@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from datetime import date, datetime, time
 from decimal import Decimal
-from functools import reduce
+from itertools import chain
 from typing import Any, Final
 
 from ottla._schemas.resolution import EXACT, merged
@@ -29,56 +29,82 @@ def inferred(values: Iterable[Any], known: Type = NULL, *, strict: bool = False)
     """Return a type that holds these values and those of `known`, without changing any. It may be `known` itself.
 
     A part that was null in all values has the kind `null`. Values that have no common type, such as 9007199254740993
-    and 0.5, become JSON text, or with `strict` raise `Mismatch`.
+    and 0.5, become JSON text. With `strict` they raise `Mismatch` instead, unless that part of `known` is JSON text.
     """
-    return merged(known, _inferred(values, Expansion(), 0, strict), strict=strict)
+    return merged(known, _Inference(strict=strict).of_values(values, known, 0), strict=strict)
 
 
-def _inferred(values: Iterable[Any], expansion: Expansion, depth: int, strict: bool) -> Type:
-    if expansion.is_exhausted(depth):
-        if strict:
-            raise Mismatch("has too many fields or levels")
+class _Inference:
+    """The methods take the part of the known type that corresponds to their values, and the depth of that part."""
+
+    def __init__(self, *, strict: bool) -> None:
+        self._strict = strict
+        self._expansion = Expansion()
+
+    def of_values(self, values: Iterable[Any], known: Type, depth: int) -> Type:
+        if known.kind == "any":
+            return known
+        if self._expansion.is_exhausted(depth):
+            return self._untyped("has too many fields or levels")
+        by_class: dict[type, list[Any]] = {}
+        for value in values:
+            if value is not None:
+                by_class.setdefault(type(value), []).append(value)
+        found = NULL
+        for alike in by_class.values():
+            found = merged(found, self._of_one_class(alike, known, depth + 1), strict=self._strict)
+        return found
+
+    def _untyped(self, reason: str) -> Type:
+        if self._strict:
+            raise Mismatch(reason)
         return ANY
-    by_class: dict[type, list[Any]] = {}
-    for value in values:
-        if value is not None:
-            by_class.setdefault(type(value), []).append(value)
-    types = (_of_class(found, expansion, depth + 1, strict) for found in by_class.values())
-    return reduce(lambda old, new: merged(old, new, strict=strict), types, NULL)
+
+    def _of_one_class(self, values: list[Any], known: Type, depth: int) -> Type:
+        first = values[0]
+        if type(first) in _KINDS:
+            return Type(_KINDS[type(first)], unit_ns=US)
+        if isinstance(first, int):
+            return _of_integers(values)
+        if isinstance(first, Decimal) and all(value.is_finite() for value in values):
+            return _of_decimals(values)
+        if isinstance(first, list | tuple):
+            known_element = known.parts[0] if known.kind == "array" else NULL
+            return Type("array", parts=(self.of_values(chain.from_iterable(values), known_element, depth),))
+        if isinstance(first, dict):
+            return self._of_objects(values, known, depth)
+        return self._untyped(f"is a {type(first).__name__}, which has no column type")
+
+    def _of_objects(self, objects: list[dict[Any, Any]], known: Type, depth: int) -> Type:
+        by_name: dict[str, list[Any]] = {}
+        for entries in objects:
+            for name, value in entries.items():
+                by_name.setdefault(name, []).append(value)
+        if not all(isinstance(name, str) for name in by_name):
+            return ANY
+        if len(by_name) > FIELDS_MAX and not self._strict:
+            return ANY
+        known_types = {field.name: field.type for field in known.fields}
+        fields = []
+        for name, values in by_name.items():
+            try:
+                fields.append(Field(name, self.of_values(values, known_types.get(name, NULL), depth)))
+            except Mismatch as error:
+                error.path.insert(0, name[:100])
+                raise
+        return Type("record", fields=tuple(fields))
 
 
-def _of_class(values: list[Any], expansion: Expansion, depth: int, strict: bool) -> Type:
-    first = values[0]
-    if type(first) in _KINDS:
-        return Type(_KINDS[type(first)], unit_ns=US)
-    if isinstance(first, int):
-        if min(values) >= -(2**63) and max(values) < 2**63:
-            return Type("long", wire=EXACT if max(map(abs, values)) > EXACT_MAX else "")
-        return _decimal(list(map(Decimal, values)))
-    if isinstance(first, Decimal) and all(value.is_finite() for value in values):
-        return _decimal(values)
-    if isinstance(first, list | tuple):
-        return Type("array", parts=(_inferred((part for one in values for part in one), expansion, depth, strict),))
-    if not isinstance(first, dict):
-        if strict:
-            raise Mismatch(f"is a {type(first).__name__}, which has no column type")
-        return ANY
-    by_name: dict[str, list[Any]] = {}
-    for value in values:
-        for name, part in value.items():
-            by_name.setdefault(name, []).append(part)
-    if not all(isinstance(name, str) for name in by_name) or (len(by_name) > FIELDS_MAX and not strict):
-        return ANY
-    fields = []
-    for name, parts in by_name.items():
-        try:
-            fields.append(Field(name, _inferred(parts, expansion, depth, strict)))
-        except Mismatch as error:
-            error.path.insert(0, name[:100])
-            raise
-    return Type("record", fields=tuple(fields))
+def _of_integers(values: list[int]) -> Type:
+    least, greatest = min(values), max(values)
+    if least < -(2**63) or greatest >= 2**63:
+        return _of_decimals([Decimal(least), Decimal(greatest)])
+    if max(-least, greatest) > EXACT_MAX:
+        return Type("long", wire=EXACT)
+    return Type("long")
 
 
-def _decimal(values: list[Decimal]) -> Type:
+def _of_decimals(values: list[Decimal]) -> Type:
     scale = max(0, *(-int(value.as_tuple().exponent) for value in values))
-    return Type("decimal", precision=max(38, max(value.adjusted() for value in values) + 1 + scale), scale=scale)
+    whole_digits = max(value.adjusted() for value in values) + 1
+    return Type("decimal", precision=max(38, whole_digits + scale), scale=scale)

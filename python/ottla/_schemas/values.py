@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import base64
 import json
+import re
 import reprlib
 from collections.abc import Callable, Mapping
 from contextlib import suppress
@@ -29,6 +30,8 @@ _SPELLED_OUT: Final = range(-76, -6)
 """The magnitudes of decimals that `str` writes with an exponent, as in `0E-9`, although a column can hold them."""
 _encode: Final = msgspec.json.Encoder(decimal_format="number", enc_hook=str).encode
 _decode_exactly: Final = msgspec.json.Decoder(float_hook=Decimal).decode
+_check_json: Final = msgspec.json.Decoder(msgspec.Raw).decode
+_JSON_START: Final = re.compile(r'\s*(?:[-\d"{[]|true|false|null)')
 
 
 class Mismatch(ValueError):
@@ -118,6 +121,39 @@ def key_text(key: Any) -> str:
 def to_text(value: Any) -> bytes:
     """Like `to_json`, but a string has no quotes."""
     return value.encode(errors="replace") if isinstance(value, str) else to_json(value)
+
+
+def _number(text: str) -> float | Decimal:
+    double, exact = float(text), Decimal(text)
+    return double if Decimal(repr(double)) == exact else exact
+
+
+parse_json_text: Final = msgspec.json.Decoder(float_hook=_number).decode
+"""Parses what `to_json` writes. A number with a fraction is a `float` if that keeps its digits, or else a `Decimal`."""
+
+
+def json_text(value: Any) -> str:
+    """Return a value for a column of JSON text. May raise `ValueError`.
+
+    A string has no quotes, so that it compares with other text. It keeps them if it would read as another value
+    without them, as "5" or "true" would.
+    """
+    if not isinstance(value, str):
+        text = to_json(value).decode()
+        if not text.startswith('"'):
+            return text
+        value = _decode_exactly(text)  # a time or bytes
+    return _encode(value).decode() if _is_json(value) else str(value)
+
+
+def _is_json(text: str) -> bool:
+    if not _JSON_START.match(text):
+        return False
+    try:
+        _check_json(text)
+    except (ValueError, RecursionError):
+        return False
+    return True
 
 
 def from_text(text: bytes, type_: Type) -> Any:
@@ -296,14 +332,21 @@ def _scalar(type_: Type) -> Convert:
         case "decimal":
             return lambda value: to_decimal(value, type_)
         case "bytes":
-            return lambda value: (
-                value if isinstance(value, bytes) else base64.b64decode(of_class(value, str), validate=True)
-            )
+            return _bytes
         case "uuid":
             return lambda value: value if isinstance(value, UUID) else UUID(of_class(value, str))
         case "date" | "time" | "timestamp" | "local-timestamp":
             return partial(_moment, type_.kind, DAY if type_.kind == "date" else type_.unit_ns)
     return same
+
+
+def _bytes(value: Any) -> bytes:
+    if isinstance(value, bytes):
+        return value
+    data = base64.b64decode(of_class(value, str), validate=True)
+    if base64.b64encode(data).decode() != value:  # the decoder ignores the last bits, so "QR==" would become "QQ=="
+        raise TypeError
+    return data
 
 
 def _whole(value: Any, bounds: range) -> int:

@@ -12,6 +12,7 @@ from typing import Annotated, Any, ClassVar, Final, TypeVar
 from ottla._columns.cells import Budget
 from ottla._columns.extension import extended
 from ottla._columns.sizes import size_check
+from ottla._columns.widening import widened
 from ottla._common.extras import MissingExtra
 from ottla._common.fast_json import loads
 from ottla._config.definition import ConfigError
@@ -257,16 +258,27 @@ class SchemaConverter:
             try:
                 return form.schema, form.convert(value)
             except Mismatch:
-                is_full = width_of(form.type) > width_of(type_) + INFERRED_MAX
-                known = flattened(type_) if is_full else form.type
-                wider = extended(known, [value], undeclared=is_json, nanos=False)
+                wider = _type_for(value, form.type, codec, payload)
                 if wider == form.type:
                     raise
-            made = (form := _Form(wider, is_json)).convert(value)
+            # Later records keep the new schema, because a file sink begins a new file at each change.
+            form = _Form(wider, is_json)
+            converted = form.convert(value)
             forms[type_.name] = form
-            return form.schema, made
+            return form.schema, converted
 
         return read
+
+
+def _type_for(value: Any, known: Type, codec: Codec, payload: bytes) -> Type:
+    """Return a type with the further fields and the wider types that a value needs."""
+    declared = flattened(codec.type_of(payload))
+    if width_of(known) > width_of(declared) + INFERRED_MAX:
+        known = declared
+    wider = widened(known, [value])
+    if wider is not known:
+        codec.read(payload)  # only a record that its schema accepts may change a type
+    return extended(wider, [value], undeclared=codec.format == "JSON", nanos=False)
 
 
 class _Form:

@@ -18,7 +18,7 @@ from referencing.jsonschema import DRAFT7, specification_with
 from ottla._common import fast_json
 from ottla._common.expressions import BACKTRACKS_MAX, check_total_cost
 from ottla._schemas.formats.codec import Codec, Write
-from ottla._schemas.formats.json_types import type_of_json_schema
+from ottla._schemas.formats.json_types import CONTENT_ENCODING, type_of_json_schema
 from ottla._schemas.formats.plan import PLAIN, Source
 from ottla._schemas.logical import nanoseconds_of
 from ottla._schemas.types import Type, unscaled
@@ -54,8 +54,8 @@ _TYPING: Final = frozenset(
 _BY_NAME: Final = ("properties", "patternProperties", "dependentSchemas", "dependencies")
 _REFERENCES: Final = ("$ref", "$dynamicRef", "$recursiveRef")
 _DROPPED: Final = frozenset(
-    ("$schema", "$id", "id", "$anchor", "$dynamicAnchor", "$recursiveAnchor", "$defs", "definitions", "contentSchema")
-)
+    ("$schema", "$id", "id", "$anchor", "$dynamicAnchor", "$recursiveAnchor", "$defs", "definitions")
+) | {"contentSchema", "contentMediaType"}
 _encode: Final = msgspec.json.Encoder(decimal_format="number").encode
 
 
@@ -105,6 +105,8 @@ class _Bundle:
                 copy[key] = {name: self._copy(one, resolver, is_nested=True) for name, one in part.items()}
             elif key in _IN_PLACE or key in _EXCLUSIVE or key in _OVERLAPPING:
                 copy[key] = self._copy(part, resolver, is_nested=True)
+            elif key == "contentEncoding":
+                copy[CONTENT_ENCODING] = part
             elif key not in _DROPPED:
                 copy[key] = part
         self.patterns += [*copy.get("patternProperties", ()), *([copy["pattern"]] if "pattern" in copy else ())]

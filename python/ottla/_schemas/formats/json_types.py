@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from functools import partial, reduce
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from msgspec import UNSET
 from msgspec.structs import replace
@@ -13,7 +13,10 @@ from msgspec.structs import replace
 from ottla._schemas.logical import LOGICAL, logical_type
 from ottla._schemas.resolution import fields_of_all, flattened
 from ottla._schemas.types import ANY, Expansion, Field, Kind, Type, annotated, expanded, union_of
+from ottla._schemas.values import Converter, Mismatch
 
+CONTENT_ENCODING: Final = "ottla.contentEncoding"
+"""The name under which a codec hides `contentEncoding` from its validator, which would assert it in draft 7."""
 _SCALARS: Final[Mapping[str, Kind]] = {"boolean": "boolean", "integer": "long", "number": "double", "string": "string"}
 _FORMATS: Final[Mapping[str, Kind]] = {
     "date": "date",
@@ -32,120 +35,244 @@ _NESTING: Final = frozenset(("properties", "additionalProperties", "prefixItems"
 _JSON_TYPES: Final = {bool: "boolean", int: "integer", float: "number", str: "string", type(None): "null"}
 
 
+Node = Mapping[str, Any]
+"""A subschema that is an object, and not `true` or `false`."""
+
+
 def type_of_json_schema(document: Any, *, has_binary: bool = False) -> Type:
     """Translate a valid schema, whose references point into its `$defs`.
 
+    The type describes what most values look like. The schema may accept others, for which `_columns.widening` has a
+    wider type.
+
     With `has_binary`, it is the schema of a class: the format `binary`, which is pydantic's, stands for bytes.
     """
-    if has_binary:
-        return _Translation(document, True, Expansion()).type_of(document, (), "")
-    return expanded(lambda expansion: _Translation(document, False, expansion).type_of(document, (), ""))
+
+    def translate(expansion: Expansion) -> Type:
+        return _Translation(document, expansion, is_of_class=has_binary).type_of(document, _Place())
+
+    return translate(Expansion()) if has_binary else expanded(translate)
+
+
+class _Place(NamedTuple):
+    """Where a subschema is.
+
+    Attributes:
+        steps: The number of subschemas and references that lead to it.
+        definitions: The names of the definitions that enclose it.
+        name: The name of the definition that it is, or is a part of at the same level.
+    """
+
+    steps: int = 0
+    definitions: tuple[str, ...] = ()
+    name: str = ""
+
+    def inside(self) -> _Place:
+        """Return the place of a property, an element or an alternative."""
+        return _Place(self.steps + 1, self.definitions)
+
+    def part(self) -> _Place:
+        """Return the place of a subschema that describes the same value, and so keeps its name."""
+        return self._replace(steps=self.steps + 1)
+
+    def in_definition(self, name: str) -> _Place:
+        return _Place(self.steps + 1, (*self.definitions, name), name)
 
 
 class _Translation:
-    def __init__(self, document: Any, has_binary: bool, expansion: Expansion) -> None:
+    def __init__(self, document: Any, expansion: Expansion, *, is_of_class: bool) -> None:
         self._definitions = document.get("$defs", {}) if isinstance(document, dict) else {}
-        self._has_binary, self._expansion = has_binary, expansion
+        self._expansion = expansion
+        self._is_of_class = is_of_class
 
-    def type_of(self, node: Any, enclosing: tuple[str, ...], name: str) -> Type:
-        """`enclosing` has the names of the enclosing definitions, and `name` is that of `node`, if it is one."""
-        if not isinstance(node, dict) or self._expansion.is_exhausted(len(enclosing) // 2):
+    def type_of(self, node: Any, place: _Place) -> Type:
+        """Translate the keyword that decides the type. Each method passes the node's other keywords back here."""
+        if not isinstance(node, dict) or self._expansion.is_exhausted(place.steps // 2):
             return ANY
-        inner = (*enclosing, "")
         if "$ref" in node:
-            key = node["$ref"].removeprefix("#/$defs/")
-            name = re.sub(r"[^A-Za-z0-9_]", "_", key)
-            if name in enclosing:
-                return Type("recursion", name=name)
-            target = self._definitions.get(key)
-            if isinstance(target, dict) and target.keys() & _NESTING and self._expansion.is_repeated(key):
-                return ANY
-            found = self.type_of(target, (*enclosing, name), name)
-            return _combined([found, self._record(node, inner, "")]) if "properties" in node else found
+            return self._reference(node, place)
         if "allOf" in node:
-            own = {key: part for key, part in node.items() if key != "allOf"}
-            members = [*node["allOf"], own]
-            bare = [part for part in members if isinstance(part, dict) and "properties" not in part]
-            parts = [self.type_of(one, inner, "") for part in bare for one in _conditional(part)]
-            return _with_alternatives(_combined([self.type_of(part, inner, name) for part in members]), parts)
+            return self._all_of(node, place)
         if "anyOf" in node and "oneOf" in node:
-            own = {key: part for key, part in node.items() if key != "anyOf"}
-            return _combined([self.type_of(own, inner, name), self.type_of({"anyOf": node["anyOf"]}, inner, "")])
-        kinds = node.get("type")
-        branches = node.get("anyOf") or node.get("oneOf")
-        conditional = _conditional(node)
-        if "properties" in node and (branches or conditional):
-            own = {key: part for key, part in node.items() if key not in _ALTERNATIVES}
-            parts = [self.type_of(part, inner, "") for part in (*(branches or ()), *conditional)]
-            return _with_alternatives(self.type_of(own, inner, name), parts)
-        if kinds in (None, "object") and branches:
-            rest = [branch for branch in branches if not (isinstance(branch, dict) and branch.get("type") == "null")]
-            parts = [self.type_of(branch, inner, "") for branch in rest]
-            if len(parts) == 1 and parts[0].kind == "any":  # keeps its title
-                return parts[0]
-            choice = union_of(parts, nullable=len(rest) < len(branches))
-            return _with_alternatives(choice, [self.type_of(part, inner, "") for part in conditional])
-        if kinds is None:
-            values = [node["const"]] if "const" in node else node.get("enum", ())
-            kinds = list(dict.fromkeys(_JSON_TYPES.get(type(value), "any") for value in values))
-            kinds = kinds or ("object" if "properties" in node else "any")
-        kinds = [kinds] if isinstance(kinds, str) else kinds
-        found_types = [self._of_kind(node, kind, inner, name) for kind in kinds if kind != "null"]
-        found = union_of(found_types, nullable="null" in kinds)
+            return self._two_choices(node, place)
+        if "properties" in node and (_branches(node) or _conditional(node)):
+            return self._object_with_alternatives(node, place)
+        if _branches(node) and node.get("type") in (None, "object"):
+            return self._choice(node, place)
+        return self._by_keyword_type(node, place)
+
+    def _types_of(self, nodes: Iterable[Any], place: _Place) -> list[Type]:
+        return [self.type_of(node, place) for node in nodes]
+
+    # Keywords that combine subschemas
+
+    def _reference(self, node: Node, place: _Place) -> Type:
+        key = node["$ref"].removeprefix("#/$defs/")
+        name = _identifier(key)
+        if name in place.definitions:
+            return Type("recursion", name=name)
+        target = self._definitions.get(key)
+        if isinstance(target, dict) and target.keys() & _NESTING and self._expansion.is_repeated(key):
+            return ANY
+        found = self.type_of(target, place.in_definition(name))
+        if "properties" in node:
+            return _combined([found, self._record(node, place.inside())])
+        return found
+
+    def _all_of(self, node: Node, place: _Place) -> Type:
+        members = [*node["allOf"], _without(node, "allOf")]
+        # A member with properties adds its own conditional fields. The others would translate to `ANY`, and lose them.
+        bare = [member for member in members if isinstance(member, dict) and "properties" not in member]
+        conditional = self._types_of((part for member in bare for part in _conditional(member)), place.inside())
+        return _with_alternatives(_combined(self._types_of(members, place.part())), conditional)
+
+    def _two_choices(self, node: Node, place: _Place) -> Type:
+        one_of = self.type_of(_without(node, "anyOf"), place.part())
+        any_of = self.type_of({"anyOf": node["anyOf"]}, place.inside())
+        return _combined([one_of, any_of])
+
+    def _object_with_alternatives(self, node: Node, place: _Place) -> Type:
+        alternatives = self._types_of([*_branches(node), *_conditional(node)], place.inside())
+        return _with_alternatives(self.type_of(_without(node, *_ALTERNATIVES), place.part()), alternatives)
+
+    def _choice(self, node: Node, place: _Place) -> Type:
+        branches = _branches(node)
+        parts = self._types_of((branch for branch in branches if not _is_null(branch)), place.inside())
+        if len(parts) == 1 and parts[0].kind == "any":  # `union_of` would drop its title
+            return parts[0]
+        choice = union_of(parts, nullable=any(map(_is_null, branches)))
+        return _with_alternatives(choice, self._types_of(_conditional(node), place.inside()))
+
+    # The keyword `type`
+
+    def _by_keyword_type(self, node: Node, place: _Place) -> Type:
+        kinds = _json_kinds(node)
+        parts = [self._of_kind(node, kind, place.part()) for kind in kinds if kind != "null"]
+        found = union_of(parts, nullable="null" in kinds)
         return annotated(found, node.get("title"), node.get("connect.parameters"), node)
 
-    def _of_kind(self, node: Mapping[str, Any], kind: str, enclosing: tuple[str, ...], name: str) -> Type:
+    def _of_kind(self, node: Node, kind: str, place: _Place) -> Type:
         if kind == "object":
-            is_closed = self._has_binary or node.get("additionalProperties") is False
-            if "properties" in node and (node["properties"] or is_closed) and node.get("connect.type") != "map":
-                return self._record(node, enclosing, name)
-            element = self.type_of(node.get("additionalProperties"), enclosing, "")
-            return ANY if element.kind == "any" else Type("map", parts=(element,))
+            return self._object(node, place)
         if kind == "array":
-            items = [*node.get("prefixItems", ()), *([node["items"]] if node.get("items") else ())]
-            is_uniform = bool(items) and all(item == items[0] for item in items)
-            element = self.type_of(items[0], enclosing, "") if is_uniform else ANY
-            return Type("array", parts=(element,), wire="tuple" * (bool(items) and not is_uniform))
+            return self._array(node, place)
         if (logical := _of_connect(node.get("title"), node.get("connect.parameters"))) is not None:
             return logical
+        if kind == "string":
+            return self._string(node, place.name)
         if kind == "integer" and _is_unsigned(node):
             return Type("unsigned")
-        return self._string(node, name) if kind == "string" else Type(_SCALARS[kind]) if kind in _SCALARS else ANY
+        return Type(_SCALARS[kind]) if kind in _SCALARS else ANY
 
-    def _string(self, node: Mapping[str, Any], name: str) -> Type:
-        written = node.get("format", "")
+    def _object(self, node: Node, place: _Place) -> Type:
+        if "properties" in node and node.get("connect.type") != "map":
+            is_closed = self._is_of_class or node.get("additionalProperties") is False
+            if node["properties"] or is_closed:
+                return self._record(node, place)
+        value = self.type_of(node.get("additionalProperties"), place._replace(name=""))
+        return ANY if value.kind == "any" else Type("map", parts=(value,))
+
+    def _array(self, node: Node, place: _Place) -> Type:
+        items = list(node.get("prefixItems", ()))
+        if node.get("items"):
+            items.append(node["items"])
+        if not items:
+            return Type("array", parts=(ANY,))
+        if any(item != items[0] for item in items):
+            return Type("array", parts=(ANY,), wire="tuple")
+        return Type("array", parts=(self.type_of(items[0], place._replace(name="")),))
+
+    def _string(self, node: Node, name: str) -> Type:
+        format_ = node.get("format", "")
         if node.get("connect.type") == "bytes":
             return Type("bytes", is_connect=True)
-        if node.get("contentEncoding") == "base64" or (self._has_binary and written == "binary"):
+        if node.get(CONTENT_ENCODING, node.get("contentEncoding")) == "base64":
             return Type("bytes")
-        if written == "decimal":
-            return Type("decimal", precision=int(node.get("precision", 38)), scale=int(node.get("scale", 9)))
-        if symbols := tuple(symbol for symbol in node.get("enum", [node.get("const")]) if isinstance(symbol, str)):
+        if format_ == "binary" and self._is_of_class:
+            return Type("bytes")
+        if format_ == "decimal":
+            return Type("decimal", precision=_annotation(node, "precision", 38), scale=_annotation(node, "scale", 9))
+        if symbols := tuple(symbol for symbol in _constants(node) if isinstance(symbol, str)):
             return Type("enum", name=name, symbols=symbols)
-        return Type(_FORMATS.get(written, "string"))
+        return Type(_FORMATS.get(format_, "string"))
 
-    def _record(self, node: Mapping[str, Any], enclosing: tuple[str, ...], name: str) -> Type:
-        parts = [(key, part if isinstance(part, dict) else {}) for key, part in node["properties"].items()]
-        fields, required = [], set(node.get("required", ()))
-        for key, part in sorted(parts, key=lambda item: int(item[1].get("connect.index", 0))):
-            type_, default = self.type_of(part, enclosing, ""), part.get("default", UNSET)
-            if self._has_binary and default is UNSET and key not in required and type_.kind in ("array", "map"):
-                default = [] if type_.kind == "array" else {}  # the schema of a class omits a default factory
-            fields.append(Field(key, type_, default))
-        name = name or re.sub(r"[^A-Za-z0-9_]", "_", str(node.get("title", "")))
-        return Type("record", name=name, fields=tuple(fields))
+    def _record(self, node: Node, place: _Place) -> Type:
+        properties = {key: part if isinstance(part, dict) else {} for key, part in node["properties"].items()}
+        required = set(node.get("required", ()))
+        fields = []
+        for key in sorted(properties, key=lambda key: _annotation(properties[key], "connect.index", 0)):
+            type_ = self.type_of(properties[key], place._replace(name=""))
+            fields.append(Field(key, type_, self._default(properties[key], type_, is_required=key in required)))
+        return Type("record", name=place.name or _identifier(str(node.get("title", ""))), fields=tuple(fields))
+
+    def _default(self, node: Node, type_: Type, *, is_required: bool) -> Any:
+        default = node.get("default", UNSET)
+        if not self._is_of_class:
+            # `default` is an annotation, which need not match the schema.
+            return default if default is UNSET or default is None or _is_of_type(default, type_) else UNSET
+        if default is UNSET and not is_required:  # the schema of a class omits a default factory
+            return {"array": [], "map": {}}.get(type_.kind, UNSET)
+        return default
 
 
-def _conditional(node: Mapping[str, Any]) -> list[Any]:
+def _identifier(name: str) -> str:
+    return re.sub(r"[^A-Za-z0-9_]", "_", name)
+
+
+def _without(node: Node, *keywords: str) -> Node:
+    return {key: part for key, part in node.items() if key not in keywords}
+
+
+def _branches(node: Node) -> list[Any]:
+    return list(node.get("anyOf", node.get("oneOf", ())))
+
+
+def _is_null(node: Any) -> bool:
+    return isinstance(node, dict) and node.get("type") == "null"
+
+
+def _constants(node: Node) -> list[Any]:
+    return [node["const"]] if "const" in node else list(node.get("enum", ()))
+
+
+def _json_kinds(node: Node) -> list[str]:
+    """Return the names in a node's `type`. Without that keyword, its constants or its properties imply them."""
+    if "type" in node:
+        return [node["type"]] if isinstance(node["type"], str) else list(node["type"])
+    if constants := _constants(node):
+        return list(dict.fromkeys(_JSON_TYPES.get(type(value), "any") for value in constants))
+    return ["object" if "properties" in node else "any"]
+
+
+def _annotation(node: Node, keyword: str, default: int) -> int:
+    """Return a number that JSON Schema does not define, and that may therefore be anything."""
+    try:
+        return int(node.get(keyword, default))
+    except (TypeError, ValueError):
+        return default
+
+
+def _is_of_type(value: Any, type_: Type) -> bool:
+    try:
+        Converter(type_)(value)
+    except Mismatch:
+        return False
+    except KeyError:  # the value is within a recursive type, whose column is JSON text and holds anything
+        return True
+    return True
+
+
+def _conditional(node: Node) -> list[Any]:
     """Return the subschemas that apply only under a condition."""
     found = [node[key] for key in ("then", "else") if key in node]
     return found + [part for key in ("dependentSchemas", "dependencies") for part in node.get(key, {}).values()]
 
 
-def _is_unsigned(node: Mapping[str, Any]) -> bool:
+def _is_unsigned(node: Node) -> bool:
     """Return whether the bounds of an integer require all 64 bits."""
-    low, high = node.get("minimum", -1), node.get("maximum", node.get("exclusiveMaximum", 0))
-    return bool(low >= 0 and 2**63 < high <= 2**64)
+    least = node.get("minimum", -1)
+    greatest = node.get("maximum", node.get("exclusiveMaximum", 0))
+    return bool(least >= 0 and 2**63 < greatest <= 2**64)
 
 
 def _combined(parts: list[Type]) -> Type:

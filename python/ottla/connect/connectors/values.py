@@ -7,7 +7,6 @@ from collections.abc import Callable, Iterable, Sequence
 from datetime import date, time
 from decimal import Decimal
 from functools import partial
-from itertools import chain
 from math import isfinite
 from typing import Any, Final
 
@@ -18,7 +17,7 @@ from ottla._columns.inference import inferred
 from ottla._schemas.logical import DAY, INFINITE, logical_type, moment_of
 from ottla._schemas.resolution import has_columns, is_tagged, row_type
 from ottla._schemas.types import MS, NULL, TIMES, US, Field, Type, decimal_of
-from ottla._schemas.values import Convert, Mismatch, nullable, same
+from ottla._schemas.values import Convert, nullable, parse_json_text, same
 from ottla.connect.api import DataError, Schema, SchemaType
 from ottla.connect.connectors.changes.types import clock_text
 from ottla.connect.convert.typed import to_type, typed_values
@@ -30,29 +29,23 @@ _INFINITE: Final = {number: text for text, number in INFINITE.items()}
 _typed_values: Final = PerSchema(typed_values)
 
 
-def inferred_type(values: Iterable[Any], known: Type = NULL) -> Type:
-    """Return the type of values without a schema, or raise `Mismatch`. It is `known` itself if that holds them."""
-    found = inferred(values := list(values), known, strict=True)
-    return known if found is known else _limited(found, lambda: values, ())
+def inferred_type(values: Iterable[Any], known: Type = NULL, *, strict: bool = True) -> Type:
+    """Return the type of values without a schema. It is `known` itself if that holds them.
+
+    Values that have no common type raise `Mismatch`, or without `strict` become JSON text.
+    """
+    found = inferred(values, known, strict=strict)
+    return known if found is known else _with_unknown_fields(found)
 
 
-def _limited(type_: Type, values: Callable[[], Iterable[Any]], path: tuple[str, ...]) -> Type:
-    """One record must not turn a column of integers into decimals, or one of decimals into text."""
-    if type_.kind == "decimal" and (
-        type_.precision > 38 or any(type(n) is int and n.bit_length() > 63 for n in values())
-    ):
-        (error := Mismatch("is a number that does not fit its column: it has too many digits")).path.extend(path)
-        raise error
+def _with_unknown_fields(type_: Type) -> Type:
+    """Give each record without fields `UNKNOWN`. Its column would else be JSON text, and could not gain fields."""
     if type_.kind == "array":
-        return replace(type_, parts=(_limited(type_.parts[0], lambda: chain(*filter(None, values())), path),))
+        return replace(type_, parts=(_with_unknown_fields(type_.parts[0]),))
     if type_.kind != "record":
         return type_
-
-    def limited(field: Field) -> Field:
-        part = _limited(field.type, lambda: (row.get(field.name) for row in values() if row), (*path, field.name))
-        return replace(field, type=part)
-
-    return replace(type_, fields=tuple(map(limited, type_.fields)) or (UNKNOWN,))
+    fields = tuple(replace(field, type=_with_unknown_fields(field.type)) for field in type_.fields)
+    return replace(type_, fields=fields or (UNKNOWN,))
 
 
 def typed_rows(values: Sequence[Any], schema: Schema) -> tuple[Type, Sequence[Any]]:
@@ -96,7 +89,8 @@ def json_form(schema: Schema | None, number: Callable[[Decimal], Any] | None = N
     """Return the conversion of a schema's non-null values for JSON, or None if they need none.
 
     Times become text, a union becomes an object with one entry for its branch, and decimals pass through `number`.
-    Without `number`, NaN and infinity become text too. The conversion raises `DataError`.
+    Without `number`, NaN and infinity become text too, and an untyped value is itself instead of its JSON text. The
+    conversion raises `DataError`.
     """
     if schema is None:
         return None
@@ -104,6 +98,8 @@ def json_form(schema: Schema | None, number: Callable[[Decimal], Any] | None = N
         return named(path, partial(time_text, type_))
     if type_.kind == "decimal" and (number is not None or schema.fields):
         return named(path, lambda value: number(decimal(value)) if number else decimal(value))
+    if type_.kind in ("any", "recursion", "union") and not is_tagged(type_) and number is None:
+        return parse_json_text
     if type_.kind in ("float", "double") and number is None:
         return lambda value: value if isfinite(value) else json.dumps(value)
     if schema.type is SchemaType.STRUCT:

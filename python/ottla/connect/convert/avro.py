@@ -40,6 +40,8 @@ class _Writer:
         self._keeps_precision = keeps_precision
         self._written: dict[str, tuple[Field, ...]] = {}
         self._unnamed = 0
+        self._namespace = ""
+        """That of the enclosing record, which Avro also gives to each name without one."""
 
     def write(self, schema: Schema | None) -> Any:
         if schema is None:
@@ -91,6 +93,9 @@ class _Writer:
             full = f"{NAMESPACE}.ConnectDefault" + (str(self._unnamed) if self._unnamed > 1 else "")
         else:
             full = schema.name
+        is_qualified = "." in full
+        if self._namespace and not is_qualified:
+            full = f"{self._namespace}.{full}"
         base, numbers = full, count(2)
         while self._written.get(full, schema.fields) != schema.fields:  # all unions have one name, for example
             full = f"{base}{next(numbers)}"
@@ -98,8 +103,10 @@ class _Writer:
             return full
         self._written[full] = schema.fields
         namespace, _, name = full.rpartition(".")
+        enclosing, self._namespace = self._namespace, namespace
         fields = [self._field(f) for f in schema.fields]
-        place = {"namespace": namespace} if namespace else {}
+        self._namespace = enclosing
+        place = {"namespace": namespace} if is_qualified else {}
         return {"type": "record", "name": name} | place | {"fields": fields} | extra
 
     def _field(self, field: Field) -> dict[str, Any]:

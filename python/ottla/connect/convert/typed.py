@@ -7,6 +7,7 @@ it, so that a sink gets field numbers, aliases and symbols back.
 
 from __future__ import annotations
 
+import reprlib
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from dataclasses import replace
@@ -17,12 +18,13 @@ from typing import Any, Final, TypeVar
 import msgspec
 from msgspec import UNSET
 
-from ottla._columns.cells import Undeclared
+from ottla._columns.cells import Budget, Cells, Undeclared
+from ottla._columns.widening import WIDENED
 from ottla._schemas import types
 from ottla._schemas.logical import LOGICAL, Nanos, logical_type, reader_of, writer_of
 from ottla._schemas.resolution import BRANCH, flattened, has_columns, is_tagged, row_type
-from ottla._schemas.types import ANY, MS, US, Kind, Type, annotated, branch_names
-from ottla._schemas.values import Convert, Converter, Mismatch, TooFine, nullable, to_json
+from ottla._schemas.types import ANY, MS, NUMBERS, US, Kind, Type, annotated, branch_names
+from ottla._schemas.values import Convert, Converter, Mismatch, TooFine, nullable, parse_json_text, same, to_json
 from ottla.connect.schema import (
     DATE,
     DECIMAL,
@@ -180,7 +182,7 @@ def _bare_form(type_: Type, is_json: bool) -> Form:
     if is_tagged(type_):
         return _union(type_)
     if kind in ("any", "recursion", "union"):
-        return replace(STRING, name=_NAMES["json"]), lambda value: to_json(_untagged(value)).decode()
+        return replace(STRING, name=_NAMES["json"]), lambda value: to_json(untagged(value)).decode()
     if kind in ("array", "map"):
         schema, convert = _form(type_.parts[0], is_json)
         key, element = None if kind == "array" else _form(type_.key or Type("string"), False)[0], nullable(convert)
@@ -191,10 +193,42 @@ def _bare_form(type_: Type, is_json: bool) -> Form:
             )
         return made, convert and (lambda values: list(map(element, _checked(values, list))))
     schema, convert = (Schema(_SCHEMA_TYPES[kind]), None) if kind in _SCHEMA_TYPES else _scalar(type_)
-    if not is_json or kind in ("enum", "uuid"):
-        return schema, convert
-    parse, finish = Converter(type_), nullable(convert)
-    return schema, lambda value: finish(parse(value))
+    if is_json:
+        return schema, _from_json(type_, kind, nullable(convert))
+    if type_.wire == "message" and kind in ("date", "time", "timestamp"):
+        return schema, _moment
+    return schema, convert
+
+
+def _from_json(type_: Type, kind: Kind, finish: Convert) -> Convert:
+    """Return the conversion of a scalar. It rejects what only a stored form allows, such as a number for a date."""
+    parse = same if kind in ("enum", "uuid") else Converter(type_)
+    if type_.is_connect or type_.connect_name in LOGICAL or kind in ("boolean", "string"):
+        return lambda value: finish(parse(value))
+    if kind == "decimal":
+        return partial(_decimal_from_json, type_, parse, Cells(type_, Budget()))
+    is_text = kind not in NUMBERS
+
+    def convert(value: Any) -> Any:
+        if isinstance(value, str) != is_text:
+            raise Mismatch(f"is {reprlib.repr(value)}, which is not of type {kind}")
+        return finish(parse(value))
+
+    return convert
+
+
+def _decimal_from_json(type_: Type, parse: Convert, check_digits: Convert, value: Any) -> Any:
+    if isinstance(value, str) and type_.logical == WIDENED:
+        raise Mismatch(f"is {reprlib.repr(value)}, which is not a number")
+    check_digits(value)
+    return parse(value)
+
+
+def _moment(value: Any) -> Any:
+    """A codec returns the fields of a Protobuf date or time that Python cannot hold."""
+    if isinstance(value, dict):
+        raise Mismatch(f"is {value}, which no date or time can hold")
+    return value
 
 
 def _scalar(type_: Type) -> Form:
@@ -282,14 +316,14 @@ def _union(type_: Type) -> Form:
     return made, lambda value: blank | {names[value[0]]: converts[value[0]](value[1])}
 
 
-def _untagged(value: Any) -> Any:
+def untagged(value: Any) -> Any:
     """Write the unions in a value as JSON has them: a record under its name, and any other value alone."""
     if type(value) is tuple:
-        inner = _untagged(value[1])
+        inner = untagged(value[1])
         return {value[0].rpartition(".")[2]: inner} if isinstance(inner, dict) and value[0] != "map" else inner
     if isinstance(value, dict):
-        return {name: _untagged(part) for name, part in value.items()}
-    return list(map(_untagged, value)) if isinstance(value, list) else value
+        return {name: untagged(part) for name, part in value.items()}
+    return list(map(untagged, value)) if isinstance(value, list) else value
 
 
 def differences(old: Type, new: Type, path: str = "") -> Iterator[str]:
@@ -334,7 +368,7 @@ def typed_values(schema: Schema | None) -> Convert | None:
         return nullable(lambda values: list(map(convert, values)))
     if not schema.fields:
         is_text = type_.kind in ("any", "recursion", "union")
-        return nullable(msgspec.json.decode) if is_text else nullable(int) if type_.kind == "unsigned" else None
+        return nullable(parse_json_text) if is_text else nullable(int) if type_.kind == "unsigned" else None
     converts = {field.name: typed_values(field.schema) for field in schema.fields}
     if type_.kind == "union":
         branches = list(zip(converts, branch_names(type_), map(nullable, converts.values()), strict=True))

@@ -10,8 +10,9 @@ from typing import Any, Final
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from ottla._columns.decode import decode, sampled
+from ottla._columns.decode import decode
 from ottla._columns.groups import by_schema, by_writer, with_ids
+from ottla._columns.sampling import sampled
 from ottla._common.fast_json import loads
 from ottla._native import RecordSlice
 from ottla._schemas.keys import identity

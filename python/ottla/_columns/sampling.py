@@ -1,0 +1,65 @@
+"""The types that a sample of payloads needs, beyond those that their schema declares. Requires `pyarrow`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Any
+
+import pyarrow as pa
+
+from ottla._columns.extension import extended, has_clocks
+from ottla._columns.groups import WriterGroup, by_writer
+from ottla._columns.widening import may_need_widening, widened
+from ottla._common.fast_json import loads
+from ottla._schemas.formats.codec import Codec
+from ottla._schemas.types import Type
+
+
+def sampled(codec: Codec | Type, payloads: pa.BinaryArray) -> list[Type]:
+    """Like `writer_types`, with the further fields and the wider types that the valid payloads need.
+
+    See `extension` and `widening`.
+    """
+    return [_holding(codec, group) for group in by_writer(codec, payloads)]
+
+
+def _holding(codec: Codec | Type, group: WriterGroup) -> Type:
+    writer, payloads = group.writer, group.payloads
+    if isinstance(codec, Type):
+        return _extended_if_valid(writer, _read_valid(loads, payloads), undeclared=False)
+    if codec.format == "JSON":
+        values = _read_valid(loads, payloads)
+        wider = writer if widened(writer, values) is writer else _widened_for_valid(writer, codec, payloads)
+        return _extended_if_valid(wider, values, undeclared=True)
+    if not (has_clocks(writer) or may_need_widening(writer)):
+        return writer
+    values = _read_valid(lambda payload: codec.read_branches(group.indexes + payload), payloads)
+    return _extended_if_valid(widened(writer, values), values, undeclared=False)
+
+
+def widened_for_json(type_: Type, codec: Codec, payloads: pa.BinaryArray) -> Type:
+    """Widen a type for the payloads that their JSON Schema accepts. An invalid one must not change a column."""
+    if widened(type_, _read_valid(loads, payloads)) is type_:
+        return type_
+    return _widened_for_valid(type_, codec, payloads)
+
+
+def _widened_for_valid(type_: Type, codec: Codec, payloads: pa.BinaryArray) -> Type:
+    return widened(type_, [loads(payload) for payload in payloads.to_pylist() if _if_valid(codec.read, payload)])
+
+
+def _read_valid(read: Callable[[bytes], Any], payloads: pa.BinaryArray) -> list[Any]:
+    return [value for payload in payloads.to_pylist() for value in _if_valid(read, payload)]
+
+
+def _extended_if_valid(writer: Type, values: list[Any], *, undeclared: bool) -> Type:
+    with suppress(ValueError, RecursionError):
+        return extended(writer, values, undeclared=undeclared)
+    return writer
+
+
+def _if_valid(convert: Callable[[Any], Any], value: Any) -> list[Any]:
+    with suppress(ValueError, RecursionError):
+        return [convert(value)]
+    return []
