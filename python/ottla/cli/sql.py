@@ -8,10 +8,10 @@ import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from decimal import Decimal
-from io import TextIOWrapper
+from io import RawIOBase, TextIOWrapper
 from itertools import islice
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, BinaryIO, Final
+from typing import TYPE_CHECKING, Annotated, Any, BinaryIO, Final, cast
 
 import typer
 
@@ -33,11 +33,13 @@ from ottla.client import DecodeError
 from ottla.errors import ErrorCode, KafkaError
 
 if TYPE_CHECKING:
-    from ottla.sql.session import Result
+    from ottla.sql.session import Result, Session
 
 app = typer.Typer(add_completion=False)
 FORMATS: Final = ("table", "json", "jsonl", "csv", "parquet")
 TABLE_ROWS_MAX: Final = 10_000
+HELD_BYTES_MAX: Final = 8 << 20
+"""How much output is held back while a column may still widen."""
 
 
 @app.command()
@@ -85,11 +87,8 @@ def sql(
         with (
             BadRecords(decode_policy(skip_invalid, dead_letter_topic), dead_letter_topic, client) as bad,
             Session(client, schemas, bad, check_sample=check) as session,
-            session.query(text) as result,
         ):
-            if result is not None:
-                with _opened(output) as out:
-                    _write(result, form, out)
+            session.run(text, lambda result: _write_result(result, form, output, session))
     except DecodeError as error:
         raise with_options_named(error) from None
     except ValueError as error:  # an invalid query, or a result that the format cannot hold
@@ -100,22 +99,67 @@ def sql(
         print_notice(f"records read: {session.fetched}; decoded: {session.decoded}")
 
 
-@contextmanager
-def _opened(path: Path | None) -> Iterator[BinaryIO]:
-    """Open the output. A regular file appears only when it is complete."""
+def _write_result(result: Result, form: str, path: Path | None, session: Session) -> None:
+    """Write to a path, or to standard output. A regular file appears only when it is complete."""
     if path is None:
-        yield sys.stdout.buffer
+        with _held_back(sys.stdout.buffer, session) as out:
+            _write(result, form, out)
     elif path.is_symlink() or (path.exists() and not path.is_file()):
-        with path.open("wb") as file:
-            yield file
+        with path.open("wb") as file, _held_back(file, session) as out:
+            _write(result, form, out)
     else:
         partial = path.with_name(f".{path.name}.partial")
         try:
             with partial.open("wb") as file:
-                yield file
+                _write(result, form, file)
             partial.replace(path)
         finally:
             partial.unlink(missing_ok=True)
+
+
+@contextmanager
+def _held_back(target: BinaryIO, session: Session) -> Iterator[BinaryIO]:
+    """Yield a stream that drops its content if the query starts again."""
+    from ottla.sql.decoded import ColumnsChanged
+
+    if session.has_fixed_columns:
+        yield target
+        return
+    held = _HeldOutput(target, session)
+    try:
+        yield cast(BinaryIO, held)
+    finally:
+        if not isinstance(session.failure, ColumnsChanged):
+            held.release()
+
+
+class _HeldOutput(RawIOBase):
+    """Holds back the beginning of a result, because a query can start again only until it has written something."""
+
+    def __init__(self, target: BinaryIO, session: Session) -> None:
+        self._target = target
+        self._session = session
+        self._held: bytearray | None = bytearray()
+
+    def writable(self) -> bool:
+        return True
+
+    def isatty(self) -> bool:
+        return self._target.isatty()
+
+    def write(self, data: Any) -> int:
+        if self._held is None:
+            return self._target.write(data)
+        self._held += data
+        if len(self._held) > HELD_BYTES_MAX and self._session.forbid_restart():
+            self.release()
+        return len(data)
+
+    def release(self) -> None:
+        held, self._held = self._held, None
+        if held is not None:
+            self._target.write(held)
+            self._target.flush()
 
 
 def _unique(names: list[str]) -> list[str]:

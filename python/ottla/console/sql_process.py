@@ -107,9 +107,7 @@ def run(job: Job) -> Outcome:
             _limit(job)
             if job.topics:
                 return Outcome(topics=_describe(session, job.topics))
-            with session.query(job.query) as result:
-                if result is not None:
-                    _fill(outcome, result)
+            session.run(job.query, lambda result: _fill(outcome, result))
             outcome.fetched, outcome.skipped = session.fetched, len(skipped)
     except MemoryError:
         return Outcome(status=400, failure=_TOO_LARGE)
@@ -142,6 +140,7 @@ def _fill(outcome: Outcome, result: Result) -> None:
     from ottla.sql.session import cell_text
 
     names = result.columns
+    outcome.rows = []  # the query may have started again
     outcome.columns = [name[:CELL_LENGTH_MAX] for name in names[:COLUMNS_MAX]]
     outcome.numeric = [True] * len(outcome.columns)
     outcome.is_truncated, length = len(names) > COLUMNS_MAX, 0

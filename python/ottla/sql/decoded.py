@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections import deque
+from collections.abc import Callable, Generator, Iterable, Iterator, Mapping
 from contextlib import ExitStack, closing, suppress
+from copy import copy
 from decimal import Decimal
-from functools import cached_property, lru_cache, partial, reduce
+from functools import cached_property, lru_cache, reduce
 from itertools import islice
 from pathlib import Path
 from typing import Any, Final
@@ -19,11 +21,13 @@ from msgspec.structs import replace
 from ottla._columns.arrow import arrow_type, type_of_arrow, values_of
 from ottla._columns.cells import Budget, TooLarge, Undeclared
 from ottla._columns.column_names import METADATA, RAW, column_names
-from ottla._columns.decode import decode, sampled
+from ottla._columns.decode import decode
 from ottla._columns.extension import grafted
 from ottla._columns.groups import by_schema, gathered, with_ids, writer_types
 from ottla._columns.inference import inferred
 from ottla._columns.records import record_batch
+from ottla._columns.sampling import sampled, widened_for_json
+from ottla._columns.widening import may_need_widening
 from ottla._common import fast_json
 from ottla._native import ConsumerRecord, RecordSlice
 from ottla._schemas.formats.codec import Codec
@@ -35,7 +39,7 @@ from ottla._schemas.registry.pending import RegistryUnavailable
 from ottla._schemas.registry.subjects import subject_for
 from ottla._schemas.resolution import branch_for, branches_of, flattened, has_columns, merged, row_type
 from ottla._schemas.types import ANY, NODES_MAX, NULL, Type
-from ottla._schemas.values import EXPANDED_BYTES_MAX, TooFine, exact_json, to_text, width_of
+from ottla._schemas.values import EXPANDED_BYTES_MAX, Mismatch, TooFine, exact_json, to_text, width_of
 from ottla.client._consumer.decoding import DecodeError, OnDecodeError, dead_letter_headers
 from ottla.client._network.signal import block
 from ottla.client._producer.dead_letters import write_dead_letter
@@ -47,6 +51,12 @@ SAMPLE_BYTES_MAX: Final = 4 << 20
 SURVEY_BYTES_MAX: Final = 256 << 20
 """How much of a topic is searched for further kinds of records, if it may have several."""
 SCHEMAS_MAX: Final = 100
+HELD_BYTES_MAX: Final = 32 << 20
+"""How much of a result is held back, so that a column can still be widened for a value that the sample lacks."""
+_WIDEN_LATE: Final = (
+    "The record is valid, but the rows before it were already delivered with narrower columns. Use `--output FILE` or "
+    "`to_arrow()`, which can start again, or choose the columns"
+)
 
 OnError = Callable[[ConsumerRecord, Exception], None]
 Batches = Callable[[], Iterator[Any]]
@@ -67,6 +77,14 @@ def _number(text: str) -> float | Decimal:
 
 _envelope: Final = msgspec.json.Decoder(_Envelope).decode
 _sampled_json: Final = msgspec.json.Decoder(float_hook=_number).decode
+
+
+class ColumnsChanged(Exception):
+    """A valid record needs other columns than the sample showed. The reading must start again with `rows`."""
+
+    def __init__(self, rows: Rows) -> None:
+        super().__init__("the columns have changed")
+        self.rows = rows
 
 
 class BadRecords:
@@ -156,13 +174,17 @@ class Rows:
         self._schemas = schemas
         try:
             self._type, self._decode_plain = self._find_type(values)
-            self._extend(values)
+            if self._decode_plain is not _decode_objects:
+                self._extend(values)
         except RegistryUnavailable as error:
             raise self._unavailable(sample[0], error) if sample else error from None
+        self._set_columns(columns)
+
+    def _set_columns(self, columns: Any) -> None:
         if columns is not None:
             self._type = type_of_arrow(pa.struct(columns))
-        elif has_columns(self._type) and _has_nul(self._type):
-            self._type = _without_nested_nul(self._type)
+        else:
+            self._type = _with_usable_names(self._type)
         self._is_inferred = columns is None
         fields = row_type(self._type).fields
         names = [field.name for field in fields]
@@ -181,11 +203,11 @@ class Rows:
                 if (schema := _schema_of(value)) is not None:
                     envelopes.append(schema)
                 else:
-                    objects += [found] if isinstance(found := _json(value), dict) else []
+                    objects += _if_object(value)
         if 2 * len(envelopes) >= len(values) > 0:
             return _merged(map(_envelope_type, dict.fromkeys(envelopes))), _decode_envelopes
         if 2 * len(objects) >= len(values) > 0:
-            return _without_nulls(inferred(objects)), partial(decode, None)
+            return _without_nulls(inferred(objects)), _decode_objects
         is_text = not _are_framed(values) and all(value.decode(errors="replace").encode() == value for value in values)
         return Type("string" if is_text else "bytes"), _decode_whole
 
@@ -202,10 +224,20 @@ class Rows:
                 with suppress(ValueError):  # reported when the record is decoded
                     groups += [(self._codec(schema_id), payloads)] if schema_id is not None else []
         before = self._type
+        if self._decode_plain is _decode_objects:
+            objects = (value for data in values for value in _if_object(data))
+            if (wider := _without_nulls(inferred(objects, self._type))).kind == "record":
+                self._type = wider
         for group in groups:
             with suppress(ValueError):
-                self._type = reduce(grafted, sampled(*group), self._type)
+                self._type = reduce(grafted, sampled(*group), self._widened(*group))
         return self._type != before
+
+    def _widened(self, codec: Codec | Type, payloads: Any) -> Type:
+        """JSON describes itself, so the values of every version are compared with the table's own type."""
+        if isinstance(codec, Type) or codec.format != "JSON" or codec.has_connect_types:
+            return self._type
+        return widened_for_json(self._type, codec, payloads)
 
     def _codec(self, schema_id: SchemaId) -> Codec:
         assert self._schemas is not None
@@ -244,6 +276,55 @@ class Rows:
         added = [(name, pa.string() if name == "_key" else raw.field((METADATA | RAW)[name]).type) for name in metadata]
         return pa.schema([*self._columns, *added])
 
+    @property
+    def may_change(self) -> bool:
+        """Whether a valid record can need other columns."""
+        if not self._is_inferred or self._decode_plain is _decode_whole:
+            return False
+        is_binary = any(part.wire in ("record", "message") for part in branches_of(self._type))
+        return not is_binary or may_need_widening(self._type)
+
+    def _adapted(self, batch: Any) -> Rows | None:
+        """Return a copy with the columns that a batch needs, or None if it needs no others."""
+        if not self.may_change:
+            return None
+        other = copy(self)
+        if not other._extend(with_ids(batch).drop_null().to_pylist()):
+            return None
+        other._set_columns(None)
+        return None if other._columns == self._columns else other
+
+    def rows_of(
+        self, batches: Iterator[Any], schema: Any, on_error: OnError, may_restart: Callable[[], bool]
+    ) -> Iterator[Any]:
+        """Decode batches of records, like `batches`.
+
+        Raises:
+            ColumnsChanged: A valid record does not fit the columns, while `may_restart` returns True.
+        """
+        for batch in batches:
+            try:
+                rows = self._batch(batch, schema)
+            except (ValueError, RegistryUnavailable) as error:
+                other = self._adapted(batch) if isinstance(error, ValueError) else None
+                if other is not None and may_restart():
+                    raise ColumnsChanged(other._surveyed(batches)) from None
+                yield from self.batches(batch, schema, on_error)
+            else:
+                yield rows
+
+    def _surveyed(self, batches: Iterator[Any]) -> Rows:
+        """Adapt the columns to further batches too, so that the reading need not start again for each of them."""
+        found, size_bytes = self, 0
+        for batch in batches:
+            try:
+                found._batch(batch, found.schema(()))
+            except ValueError:
+                found = found._adapted(batch) or found
+            if (size_bytes := size_bytes + batch.nbytes) > SURVEY_BYTES_MAX:
+                break
+        return found
+
     def batches(self, batch: Any, schema: Any, on_error: OnError) -> Iterator[Any]:
         """Decode a batch of records into batches with any columns of `schema()`.
 
@@ -262,8 +343,7 @@ class Rows:
                 name = ".".join(error.path)
                 log.warning("%s: the field %r has nanoseconds, which the result has no column for", self._topic, name)
             elif batch.num_rows == 1:
-                remedy = "nor in the sample that decides the columns. Choose the columns, or read it from _value"
-                on_error(self._record(batch), ValueError(f"{error}, {remedy}") if type(error) is Undeclared else error)
+                on_error(self._record(batch), self._explained(error, batch))
                 return
             step = -(-batch.num_rows // (2 if isinstance(error, TooLarge) else 8))
         else:
@@ -271,6 +351,14 @@ class Rows:
             return
         for start in range(0, batch.num_rows, step):
             yield from self.batches(batch.slice(start, step), schema, on_error)
+
+    def _explained(self, error: ValueError, batch: Any) -> ValueError:
+        if type(error) is Undeclared:
+            remedy = "nor in the sample that decides the columns. Choose the columns, or read it from _value"
+            return ValueError(f"{error}, {remedy}")
+        if isinstance(error, Mismatch) and self._adapted(batch) is not None:
+            return ValueError(f"{error}. {_WIDEN_LATE}")
+        return error
 
     def _batch(self, batch: Any, schema: Any) -> Any:
         names = {name: self._fields[name].name for name in schema.names if name in self._fields}
@@ -347,14 +435,26 @@ class Rows:
         return ConsumerRecord(topic=self._topic, timestamp_ms=batch["timestamp"][0].value or -1, headers=headers, **row)
 
 
-def _has_nul(type_: Type) -> bool:
-    return any("\0" in field.name or _has_nul(field.type) for field in type_.fields) or any(map(_has_nul, type_.parts))
+def _has_unusable_names(type_: Type) -> bool:
+    """Arrow's C interface ends a name at a NUL. DuckDB ignores case, and takes an empty name for that of a tuple."""
+    names = {field.name.lower() for field in type_.fields}
+    return len(names) < len(type_.fields) or any(not name or "\0" in name for name in names)
 
 
-def _without_nested_nul(row: Type) -> Type:
-    """A column with a NUL in a nested name becomes JSON text, because the truncated name could hide another field."""
-    fields = tuple(replace(field, type=ANY) if _has_nul(field.type) else field for field in row.fields)
-    return replace(row, fields=fields, parts=tuple(map(_without_nested_nul, row.parts)))
+def _with_usable_names(row: Type) -> Type:
+    """Turn each nested record that has unusable names into JSON text. The row's own fields are renamed instead."""
+
+    def nested(type_: Type) -> Type:
+        if _has_unusable_names(type_):
+            return ANY
+        return replace(with_usable_fields(type_), parts=tuple(map(nested, type_.parts)))
+
+    def with_usable_fields(record: Type) -> Type:
+        return replace(record, fields=tuple(replace(field, type=nested(field.type)) for field in record.fields))
+
+    if not has_columns(row):
+        return nested(row)
+    return replace(with_usable_fields(row), parts=tuple(map(with_usable_fields, row.parts)))
 
 
 def _are_framed(values: list[bytes]) -> bool:
@@ -437,6 +537,17 @@ def _decode_envelopes(values: Any, reader: Type, *, columns: Any = None) -> Any:
     return _gathered(parts, len(values), reader, columns)
 
 
+def _if_object(data: bytes) -> list[dict[str, Any]]:
+    with suppress(ValueError, ArithmeticError, RecursionError):
+        if isinstance(found := _json(data), dict):
+            return [found]
+    return []
+
+
+def _decode_objects(values: Any, reader: Type, *, columns: Any = None) -> Any:
+    return decode(None, values, reader, columns=columns)
+
+
 def _decode_whole(values: Any, reader: Type, **_: Any) -> Any:
     if has_columns(reader):
         return decode(None, values, reader, **_)
@@ -492,8 +603,33 @@ class Decoding:
     def schema(self) -> Any:
         return self._rows.schema(METADATA if self._columns is None else ())
 
-    def batches(self) -> Iterator[Any]:
-        schema = self.schema
-        with self._bad_records() as on_error:
-            for batch in self._records():
-                yield from (rows for rows in self._rows.batches(batch, schema, on_error) if rows.num_rows)
+    def read(self, held_bytes: float | None = None) -> tuple[Any, Iterator[Any]]:
+        """Return the schema and the batches. The first `held_bytes` are decoded at once, and may widen the schema."""
+        held_bytes = HELD_BYTES_MAX if held_bytes is None else held_bytes
+        bad_records = self._bad_records()  # it reports a record once, however often the reading starts
+        while True:
+            try:
+                return self._read_ahead(held_bytes if self._rows.may_change else 0, bad_records)
+            except ColumnsChanged as change:
+                self._rows = change.rows
+
+    def _read_ahead(self, held_bytes: float, bad_records: BadRecords) -> tuple[Any, Iterator[Any]]:
+        is_held = held_bytes > 0
+        batches = self._batches(bad_records, lambda: is_held)
+        held: deque[Any] = deque()
+        while held_bytes > 0 and (batch := next(batches, None)) is not None:
+            held.append(batch)
+            held_bytes -= batch.nbytes
+        is_held = False
+        return self.schema, _drained(held, batches)
+
+    def _batches(self, bad_records: BadRecords, may_restart: Callable[[], bool]) -> Generator[Any]:
+        with bad_records as on_error, closing(self._records()) as records:  # type: ignore[type-var]
+            yield from filter(len, self._rows.rows_of(records, self.schema, on_error, may_restart))
+
+
+def _drained(held: deque[Any], rest: Generator[Any]) -> Iterator[Any]:
+    with closing(rest):
+        while held:
+            yield held.popleft()
+        yield from rest

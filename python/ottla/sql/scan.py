@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+import math
 import os
 import struct
 import time
@@ -372,7 +373,15 @@ class DecodedScan(Scan):
             DecodeError: A record cannot be decoded, with `on_decode_error="raise"`.
             ConnectionError: The schema registry is unavailable.
         """
-        return self._decoding.batches()
+        yield from self._decoding.read()[1]
+
+    def reader(self) -> Any:
+        """Like `Scan.reader`. If a value can need a wider column than the sample shows, 32 MiB are read at once."""
+        return load_pyarrow().RecordBatchReader.from_batches(*self._decoding.read())
+
+    def to_arrow(self) -> Any:
+        """Read the whole range into a `pyarrow.Table`. Its columns may be wider than `schema` was before."""
+        return load_pyarrow().RecordBatchReader.from_batches(*self._decoding.read(math.inf)).read_all()
 
 
 def scan(

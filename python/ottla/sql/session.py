@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import re
+import threading
 import warnings
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, closing, contextmanager, suppress
@@ -28,7 +29,7 @@ from ottla._schemas.values import to_json
 from ottla.client import EARLIEST, LATEST
 from ottla.client.sync import Admin
 from ottla.errors import ErrorCode, KafkaError
-from ottla.sql.decoded import SAMPLE_RECORDS, OnError, Rows, sample_of
+from ottla.sql.decoded import SAMPLE_RECORDS, ColumnsChanged, OnError, Rows, sample_of
 from ottla.sql.pushdown import ALL_TIMES_MS, Bounds
 from ottla.sql.scan import READ_BYTES, Scan
 
@@ -39,6 +40,7 @@ SAMPLE_READ_BYTES: Final = 256 << 10
 _MISSING_TABLE: Final = re.compile(r'Table with name "?([A-Za-z0-9._-]+)"? does not exist( because)?')
 _QUERIES: Final = ("SELECT", "EXPLAIN", "MULTI")
 """`MULTI` is a PIVOT, which first collects its columns."""
+_WITH_RESULT: Final = (*_QUERIES, "CALL", "PRAGMA", "EXECUTE")
 _ISOLATION: Final = (
     "allow_community_extensions = false",
     "allow_persistent_secrets = false",
@@ -111,12 +113,21 @@ class _Topic(ds.Dataset):  # type: ignore[misc]
             session.check_sample(
                 name, ((row["value"], [tuple(h.values()) for h in row["headers"] or ()]) for row in rows)
             )
-        self._rows = Rows(name, session.schemas, sample, records)
-        self._schema = self._rows.schema([*METADATA, *raw_columns])
+        self._further_columns = [*METADATA, *raw_columns]
+        self.use(Rows(name, session.schemas, sample, records))
+
+    def use(self, rows: Rows) -> None:
+        """Take over the columns of `rows`. DuckDB sees them once the table is registered again."""
+        self._rows = rows
+        self._schema = rows.schema(self._further_columns)
 
     @property
     def schema(self) -> Any:
         return self._schema
+
+    @property
+    def may_change(self) -> bool:
+        return self._rows.may_change
 
     def __repr__(self) -> str:
         return f"topic {self._name}"
@@ -144,30 +155,36 @@ class _Topic(ds.Dataset):  # type: ignore[misc]
 
     def scanner(self, columns: Sequence[str] | None = None, filter: Any = None, **_: Any) -> Any:
         result = pa.schema([self._schema.field(name) for name in columns or self._schema.names])
-        batches = self._scan(result, filter)
+        batches = self._scan(self._rows, self._schema, result, filter)
         self._session.scans.append(batches)
         return SimpleNamespace(to_reader=lambda: pa.RecordBatchReader.from_batches(result, batches))
 
-    def _scan(self, result: Any, expression: Any) -> Generator[Any]:
+    def _scan(self, rows: Rows, schema: Any, result: Any, expression: Any) -> Generator[Any]:
         session = self._session
         try:
-            bounds = Bounds(expression, self._schema)
-            needed = pa.schema([f for f in self._schema if f.name in result.names or bounds.mentions(f.name)])
-            times_ms = bounds.times_ms()
-            for batch in self._read(self._matching_offsets(bounds, times_ms)):
-                session.fetched += batch.num_rows
-                if times_ms != ALL_TIMES_MS:
-                    stamps = batch["timestamp"].cast(pa.int64())
-                    is_early = pc.and_(pc.less(stamps, times_ms.start), times_ms.start > ALL_TIMES_MS.start)
-                    is_late = pc.and_(pc.greater_equal(stamps, times_ms.stop), times_ms.stop < ALL_TIMES_MS.stop)
-                    batch = batch.filter(pc.invert(pc.or_(is_early, is_late)).fill_null(True))
-                session.decoded += batch.num_rows
-                for rows in self._rows.batches(batch, needed, session.on_error):
-                    table = pa.table(rows) if expression is None else pa.table(rows).filter(expression)
+            bounds = Bounds(expression, schema)
+            needed = pa.schema([f for f in schema if f.name in result.names or bounds.mentions(f.name)])
+            with closing(self._matching_records(bounds)) as records:
+                for batch in rows.rows_of(records, needed, session.on_error, session.begin_restart):
+                    table = pa.table(batch) if expression is None else pa.table(batch).filter(expression)
                     yield from table.select(result.names).to_batches()
         except Exception as error:
+            if isinstance(error, ColumnsChanged):
+                session.changed[self] = error.rows
             session.failure = error  # DuckDB keeps only its text
             raise
+
+    def _matching_records(self, bounds: Bounds) -> Generator[Any]:
+        times_ms = bounds.times_ms()
+        for batch in self._read(self._matching_offsets(bounds, times_ms)):
+            self._session.fetched += batch.num_rows
+            if times_ms != ALL_TIMES_MS:
+                stamps = batch["timestamp"].cast(pa.int64())
+                is_early = pc.and_(pc.less(stamps, times_ms.start), times_ms.start > ALL_TIMES_MS.start)
+                is_late = pc.and_(pc.greater_equal(stamps, times_ms.stop), times_ms.stop < ALL_TIMES_MS.stop)
+                batch = batch.filter(pc.invert(pc.or_(is_early, is_late)).fill_null(True))
+            self._session.decoded += batch.num_rows
+            yield batch
 
     def _matching_offsets(self, bounds: Bounds, times_ms: range) -> dict[int, range]:
         """An upper limit on time cannot end the reading, because timestamps need not increase."""
@@ -197,6 +214,7 @@ class Session:
     Attributes:
         fetched: The number of records that the queries have read.
         decoded: How many of them passed the filters on time.
+        changed: The topics whose columns a scan has found too narrow, and their wider ones.
     """
 
     def __init__(
@@ -214,7 +232,10 @@ class Session:
         self.failure: Exception | None = None
         self.scans: list[Generator[Any]] = []
         self._exit = ExitStack()
-        self._tables: set[str] = set()
+        self._tables: dict[str, _Topic] = {}
+        self._may_restart = self._is_restarting = False
+        self._restart_lock = threading.Lock()
+        self.changed: dict[_Topic, Rows] = {}
         config: dict[str, Any] = {"python_enable_replacements": False, "threads": usable_processors()}
         self._database = duckdb.connect(config=config if self._is_isolated else config | self._writable_directories())
         limits = [] if isolated_bytes is None else [f"memory_limit = '{isolated_bytes} bytes'", *_ISOLATION]
@@ -251,29 +272,89 @@ class Session:
     def _topics(self) -> list[str]:
         return sorted(topic.name for topic in self.admin.topics.list_topics())
 
-    @contextmanager
-    def query(self, text: str) -> Iterator[Result | None]:
-        """Run statements, and yield the last one's result, or None if it is no query. Read the result in the block.
+    def run(self, text: str, read: Callable[[Result], object]) -> None:
+        """Run statements, and call `read` with the last one's result if it is a query.
+
+        If a valid record needs a wider column than its topic's sample showed, the statement starts again, and `read`
+        is called again. Before `read` passes on rows that it cannot take back, it must call `forbid_restart`.
 
         Raises:
             QueryError: A statement is invalid or has failed.
             KafkaError: A topic cannot be read.
             ConnectionError: The schema registry is unavailable.
         """
-        try:
-            statements = self._database.extract_statements(text)
-            if not statements:
-                raise QueryError("the query is empty")
-            if self._is_isolated and (len(statements) > 1 or statements[0].type.name not in _QUERIES):
-                raise QueryError("only one query is allowed here, such as SELECT, DESCRIBE or SUMMARIZE")
-            for statement in statements[:-1]:
-                self._execute(statement.query, text).fetchall()
-            cursor = self._execute(statements[-1].query, text)
-            if statements[-1].type.name in (*_QUERIES, "CALL", "PRAGMA", "EXECUTE"):
+        self._may_restart = True
+        *earlier, last = self._statements(text)
+        for statement in earlier:
+            self._run_statement(statement, text, None)
+        self._run_statement(last, text, read)
+
+    @property
+    def has_fixed_columns(self) -> bool:
+        """Whether no record of the topics used so far can make a statement start again."""
+        return not any(table.may_change for table in self._tables.values())
+
+    def forbid_restart(self) -> bool:
+        """Keep the present columns from now on. Return False if a scan in another thread has already changed them."""
+        with self._restart_lock:
+            self._may_restart = self._is_restarting
+            return not self._is_restarting
+
+    def begin_restart(self) -> bool:
+        """Return whether the statement may start again, which a scan then brings about."""
+        with self._restart_lock:
+            self._is_restarting = self._may_restart
+            return self._may_restart
+
+    def _statements(self, text: str) -> list[Any]:
+        with self._explained():
+            statements: list[Any] = self._database.extract_statements(text)
+        if not statements:
+            raise QueryError("the query is empty")
+        if self._is_isolated and (len(statements) > 1 or statements[0].type.name not in _QUERIES):
+            raise QueryError("only one query is allowed here, such as SELECT, DESCRIBE or SUMMARIZE")
+        return statements
+
+    def _run_statement(self, statement: Any, text: str, read: Callable[[Result], object] | None) -> None:
+        while True:
+            try:
+                with self._explained():
+                    cursor = self._execute(statement.query, text)
+                    if read is not None and statement.type.name in _WITH_RESULT:
+                        read(Result(cursor))
+                    else:
+                        cursor.fetchall()
+                return
+            except ColumnsChanged:
+                self._register_changed()
+
+    def _register_changed(self) -> None:
+        for name, table in self._tables.items():
+            if table in self.changed:
+                table.use(self.changed.pop(table))
+                self._database.register(name, table)
+        self.failure = None
+        self._is_restarting = False
+
+    @contextmanager
+    def query(self, text: str) -> Iterator[Result | None]:
+        """Like `run`, but yield the result, or None. Read it in the block. The columns stay those of the sample."""
+        self._may_restart = False
+        *earlier, last = self._statements(text)
+        for statement in earlier:
+            self._run_statement(statement, text, None)
+        with self._explained():
+            cursor = self._execute(last.query, text)
+            if last.type.name in _WITH_RESULT:
                 yield Result(cursor)
             else:
                 cursor.fetchall()
                 yield None
+
+    @contextmanager
+    def _explained(self) -> Iterator[None]:
+        try:
+            yield
         except (duckdb.Error, pa.ArrowException, OSError) as error:
             if self.failure is not None:
                 raise self.failure from self.failure.__cause__
@@ -311,7 +392,7 @@ class Session:
         except ValueError as error:
             raise QueryError(f"{name} has no columns: {error}") from None
         self._database.register(name, table)
-        self._tables.add(name)
+        self._tables[name] = table
 
 
 def cell_text(value: Any) -> str:
