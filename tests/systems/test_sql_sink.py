@@ -291,8 +291,7 @@ def test_a_replay_knows_which_records_write_the_same_row(server: Any) -> None:
 
 @pytest.mark.parametrize("exists", [False, True])
 def test_fields_that_cannot_be_columns_reject_only_their_record(server: Any, exists: bool) -> None:
-    bad: list[dict[str, Any]] = [{"ctid": 1, "DB_ROW_ID": 1}, {f"c{number}": 1 for number in range(1700)}]
-    bad += [] if isinstance(server, PostgreSql) else [{"x": 1, "X": 2}, {"😀": 1}]
+    bad: list[dict[str, Any]] = [{f"c{number}": 1 for number in range(1700)}]
     with sink(server) as task:
         put(task, records(("a", {"n": 0})) if exists else [])
         put(task, records(*(("b", value) for value in bad), ("a", {"n": 1})))

@@ -22,19 +22,16 @@ from ottla.connect.api import (
     SinkTask,
     TopicPartition,
 )
+from ottla.connect.connectors.sql_sink.columns import TableColumns, typed_names
 from ottla.connect.connectors.sql_sink.config import DebeziumJdbcConfig, JdbcConfig, UpsertConfig
 from ottla.connect.connectors.sql_sink.fencing import Fence
 from ottla.connect.connectors.sql_sink.moves import Moves
 from ottla.connect.connectors.sql_sink.rows import Cell, Write, write_of
 from ottla.connect.connectors.sql_sink.target import DuplicateColumn, DuplicateKey, Target
-from ottla.connect.connectors.sql_sink.widening import ColumnType, as_text_or_bytes, bit_text, is_outdated, would_change
+from ottla.connect.connectors.sql_sink.widening import ColumnType, as_text_or_bytes
 
 _POSITION = {"next_offset": "int64", "leader_epoch": "int32", "topic_id": "string", "cluster_id": "string"}
 """The columns of `offsets.table` that hold a `Position`."""
-
-
-def _typed_names(write: Write) -> list[str]:
-    return [name for name, cell in (write.key | write.values).items() if cell.kind]
 
 
 class SqlSinkTask(SinkTask[JdbcConfig]):
@@ -42,7 +39,7 @@ class SqlSinkTask(SinkTask[JdbcConfig]):
 
     def start(self) -> None:
         self._target = Target(self.config)
-        self._columns: dict[str, dict[str, ColumnType]] = {}
+        self._columns: dict[str, TableColumns] = {}
         self._moves = Moves(
             self._target, may_create=self.config.auto_create, may_use_memory=self.config.key_change_notes == "memory"
         )
@@ -68,6 +65,7 @@ class SqlSinkTask(SinkTask[JdbcConfig]):
 
     def open(self, partitions: Sequence[TopicPartition]) -> dict[TopicPartition, Position] | None:
         self._opened.update(partitions)
+        self._columns.clear()  # the previous owner of the partitions may have added companion columns
         with self._fence.transaction(partitions):  # the transaction of a frozen task would also block ALTER TABLE
             pass
         if not self.config.offsets_table:
@@ -172,7 +170,8 @@ class SqlSinkTask(SinkTask[JdbcConfig]):
         for _, group in groupby(writes, key=lambda write: id(write) if write.move else write.shape):
             alike = list(group)
             if alike[0].move:
-                alike = self._moves.resolved(alike[0], alike[0].move, list(self._columns.get(alike[0].table, ())))
+                columns = self._columns.get(alike[0].table)
+                alike = self._moves.resolved(alike[0], alike[0].move, list(columns.types) if columns else [])
             if alike:
                 self._fit_bytes(alike)
                 sql = target.dialect.statement(alike[0], has_other_keys=alike[0].table in self._with_other_keys)
@@ -183,7 +182,7 @@ class SqlSinkTask(SinkTask[JdbcConfig]):
         table, folded = writes[0].table, self._target.folded
         if self._target.dialect.is_mysql or table not in self._columns:
             return
-        kinds = [column.kind for column in self._columns[table].values()]
+        kinds = [column.kind for column in self._columns[table].types.values()]
         kinds += (cell.kind for write in writes for cells in (write.key, write.values) for cell in cells.values())
         if "bytes" in kinds:
             columns = self._target.columns(table) or {}
@@ -196,50 +195,48 @@ class SqlSinkTask(SinkTask[JdbcConfig]):
 
     def _prepare(self, write: Write) -> bool:
         """Create or alter the table for the write. Return False for a deletion from a table that does not exist yet."""
-        target, table = self._target, write.table
-        if table not in self._columns:
-            self._check_name(table)
-            if target.columns(table) is None:
-                if not self.config.auto_create:
-                    remedy = "check table.name.format, or set auto.create=true"
-                    raise ConfigError("auto.create", f"There is no table {table}: {remedy}")
-                if write.action == "DELETE":
-                    return False
-                target.check_new_columns(_typed_names(write), ())
-                try:
-                    target.execute(target.dialect.create(write))
-                except DuplicateColumn as error:
-                    raise DataError(f"the database rejected the row's columns: {error}") from error
-                except DataError as error:  # PostgreSQL fails this way if another task creates the table concurrently
-                    if target.columns(table) is None:
-                        raise
-                    raise RetriableError(str(error)) from error
-            self._columns[table] = target.columns(table) or {}
+        if write.table not in self._columns:
+            self._check_name(write.table)
+            if self._target.columns(write.table) is None and not self._create(write):
+                return False
+            self._columns[write.table] = TableColumns(self._target, write.table, may_alter=self.config.auto_evolve)
         if write.move:
             self._moves.prepare(write, write.move)
-        # MySQL's upsert would add a second row, and a deletion by a part of the key would delete many.
-        if write.key and self.config.insert_mode.upper() == "UPSERT" and (table, *write.key) not in self._keys:
-            indexes = target.unique_keys(table)
-            if frozenset(map(target.folded, write.key)) not in indexes:
-                found = " or ".join(sorted(", ".join(sorted(index)) for index in indexes))
-                remedy = (
-                    f", and has a key on {found}. If the key's fields have changed, ALTER the table" if found else ""
-                )
-                raise ConfigError(
-                    "pk.fields", f"{table} needs a primary key on {', '.join(write.key)} (pk.fields){remedy}"
-                )
-            self._keys.add((table, *write.key))
-            if len(indexes) > 1:
-                self._with_other_keys.add(table)
-        for name, cell in (write.key | write.values).items():
-            if (column := self._columns[table].get(target.folded(name))) is None:
-                self._add_column(write, name, cell)
-                column = self._columns[table].get(target.folded(name), ColumnType(""))
-            elif cell.kind != column.kind or cell.kind == "decimal":
-                self._fit_column(write, name, cell, column)
-            if column.kind == "bits" and not target.dialect.is_mysql:
-                (write.key if name in write.key else write.values)[name] = bit_text(cell)
+        if write.key and self.config.insert_mode.upper() == "UPSERT" and (write.table, *write.key) not in self._keys:
+            self._check_key(write)
+        self._columns[write.table].fit(write)
         return True
+
+    def _create(self, write: Write) -> bool:
+        """Create the table for a write, unless that is a deletion. Return whether the table exists."""
+        target, table = self._target, write.table
+        if not self.config.auto_create:
+            remedy = "check table.name.format, or set auto.create=true"
+            raise ConfigError("auto.create", f"There is no table {table}: {remedy}")
+        if write.action == "DELETE":
+            return False
+        target.check_new_columns(typed_names(write), ())
+        try:
+            target.execute(target.dialect.create(write))
+        except DuplicateColumn as error:
+            raise DataError(f"the database rejected the row's columns: {error}") from error
+        except DataError as error:  # PostgreSQL fails this way if another task creates the table concurrently
+            if target.columns(table) is None:
+                raise
+            raise RetriableError(str(error)) from error
+        return True
+
+    def _check_key(self, write: Write) -> None:
+        """MySQL's upsert would add a second row, and a deletion by a part of the key would delete many."""
+        target, table = self._target, write.table
+        indexes = target.unique_keys(table)
+        if frozenset(map(target.folded, write.key)) not in indexes:
+            found = " or ".join(sorted(", ".join(sorted(index)) for index in indexes))
+            remedy = f", and has a key on {found}. If the key's fields have changed, ALTER the table" if found else ""
+            raise ConfigError("pk.fields", f"{table} needs a primary key on {', '.join(write.key)} (pk.fields){remedy}")
+        self._keys.add((table, *write.key))
+        if len(indexes) > 1:
+            self._with_other_keys.add(table)
 
     def _check_name(self, table: str) -> None:
         """Reject a name that PostgreSQL would truncate, since two topics could then share a table."""
@@ -249,38 +246,6 @@ class SqlSinkTask(SinkTask[JdbcConfig]):
         if "${source." in self.config.table_name_format:
             raise DataError(problem)
         raise ConfigError("table.name.format", problem)
-
-    def _fit_column(self, write: Write, name: str, cell: Cell, column: ColumnType) -> None:
-        """Widen a column whose field has changed its type, or raise DataError if the database would alter the value."""
-        target, table, may_alter = self._target, write.table, self.config.auto_evolve and cell.has_schema
-        if not (would_change(column, cell) or (may_alter and is_outdated(column, cell))):
-            return
-        self._columns[table] = target.columns(table) or {}  # the table may have been altered since it was cached
-        if self._columns[table].get(target.folded(name)) == column and may_alter:
-            was_bytes = column.kind == "bytes"
-            target.execute(target.dialect.retype(table, name, cell, is_key=name in write.key, was_bytes=was_bytes))
-            self._columns[table] = target.columns(table) or {}
-        if would_change(column := self._columns[table].get(target.folded(name), column), cell):
-            raise DataError(
-                f"{table}.{name} is of the type {column.kind}, which cannot hold {cell.value}: ALTER its type, or set "
-                "auto.evolve=true and use a converter with schemas"
-            )
-
-    def _add_column(self, write: Write, name: str, cell: Cell) -> None:
-        target, table = self._target, write.table
-        if not cell.kind:  # a null without a schema has no type
-            del write.values[name]
-            return
-        if target.folded(name) not in (target.columns(table) or {}):
-            if not self.config.auto_evolve or name in write.key:
-                raise DataError(f"{table} has no column {name}: add it, or check auto.evolve and fields.whitelist")
-            target.check_new_columns(_typed_names(write), self._columns[table])
-            try:
-                target.execute(f"ALTER TABLE {target.dialect.table(table)} ADD {target.dialect.column(name, cell)}")
-            except DuplicateColumn as error:
-                if target.folded(name) not in (target.columns(table) or {}):
-                    raise DataError(f"the database rejected the row's columns: {error}") from error
-        self._columns[table] = target.columns(table) or {}
 
 
 class JdbcSink(Connector[JdbcConfig]):

@@ -29,7 +29,7 @@ _PK_MODE = Setting(
 )
 _DELETE = Setting("With pk.mode=record_key, a tombstone or a deletion in Debezium's envelope deletes the row.")
 _CREATE = Setting("Create missing tables.")
-_EVOLVE = Setting("Add missing columns, and widen those that would truncate a value.")
+_EVOLVE = Setting("Add missing columns, widen those that would change a value, or add a companion column for it.")
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -107,6 +107,10 @@ class JdbcConfig:
     @property
     def lowers_names(self) -> bool:
         return False
+
+    @cached_property
+    def is_mysql(self) -> bool:
+        return self.url.scheme in ("mysql", "mariadb")
 
     @cached_property
     def placeholder(self) -> Placeholder:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Final
 
-from ottla.connect.connectors.sql_sink.rows import Cell, Write
+from ottla.connect.connectors.sql_sink.rows import SCALE_MAX, Cell, Write
 
 UINT64_MAX: Final = 2**64 - 1
 _TYPES: Final = {  # PostgreSQL, MySQL
@@ -25,6 +25,8 @@ _TYPES: Final = {  # PostgreSQL, MySQL
     "timestamp": ("TIMESTAMP", "DATETIME(6)"),
     "zoned": ("TIMESTAMPTZ", "DATETIME(6)"),
     "json": ("JSONB", "JSON"),
+    "untyped": ("TEXT", "LONGTEXT CHARACTER SET utf8mb4"),
+    "companion": ("JSONB", "LONGTEXT CHARACTER SET utf8mb4"),  # MySQL's JSON rounds numbers of more than 64 bits
     "uuid": ("UUID", "CHAR(36)"),
 }
 
@@ -43,13 +45,12 @@ class Dialect:
         return self.quote(*name.split("."))
 
     def column(self, name: str, cell: Cell, *, is_key: bool = False) -> str:
-        kind = _TYPES[cell.kind][self.is_mysql].format(scale=min(max(cell.scale, 0), 30))
+        kind = _TYPES[cell.kind][self.is_mysql].format(scale=min(max(cell.scale, 0), SCALE_MAX))
         if cell.kind == "bits" and self.is_mysql and cell.scale <= 64:
             kind = f"BIT({cell.scale})"
         if is_key and self.is_mysql:
-            kind = {"string": f"VARCHAR(255) COLLATE {self.key_collation}", "bytes": "VARBINARY(1024)"}.get(
-                cell.kind, kind
-            )
+            text = f"VARCHAR(255) COLLATE {self.key_collation}"
+            kind = {"string": text, "untyped": text, "bytes": "VARBINARY(1024)"}.get(cell.kind, kind)
         return f"{self.quote(name)} {kind}"
 
     def retype(self, table: str, name: str, cell: Cell, *, is_key: bool, was_bytes: bool = False) -> str:

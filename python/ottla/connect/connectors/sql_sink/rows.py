@@ -5,23 +5,34 @@ from __future__ import annotations
 import re
 import struct
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from decimal import Decimal
-from functools import partial
+from functools import lru_cache, partial
 from typing import Any, Final, NamedTuple
 
+from ottla._columns.cells import is_json_text
+from ottla._columns.column_names import substitute_name
 from ottla._columns.extension import has_clocks
+from ottla._columns.widening import WIDENED
 from ottla._schemas.logical import moment_of, nanos_of, parse_moment, without_nanos
 from ottla._schemas.types import TIMES, US, Type
-from ottla._schemas.values import Convert
+from ottla._schemas.values import Convert, to_json
 from ottla.connect.api import DataError, Schema, SchemaType, SinkRecord
+from ottla.connect.api import struct as struct_schema
 from ottla.connect.connectors.changes.envelope import NEW_KEY, OLD_KEY
 from ottla.connect.connectors.sql_sink.config import DebeziumJdbcConfig, JdbcConfig
-from ottla.connect.connectors.values import decimal, json_form, meaning_of, named, time_text
+from ottla.connect.connectors.values import as_json, decimal, json_form, meaning_of, named, time_text
 from ottla.connect.convert.json_values import write_json
 from ottla.connect.schema import TIMESTAMP_NAME, PerSchema
 
+SCALE_MAX: Final = 30
+"""The most decimal places that MySQL allows. A decimal without a declared scale gets them."""
+NAME_BYTES_MAX: Final = 63
+_SYSTEM_COLUMNS: Final = (  # PostgreSQL, InnoDB
+    {"tableoid", "xmin", "cmin", "xmax", "cmax", "ctid"},
+    {"db_row_id", "db_trx_id", "db_roll_ptr", "fts_doc_id"},
+)
 _BITS: Final = "io.debezium.data.Bits"
 _COORDINATES: Final = ("__connect_topic", "__connect_partition", "__connect_offset")
 _INFERRED: Final = {
@@ -42,13 +53,27 @@ _KINDS: Final = {"local-timestamp": "timestamp", "timestamp": "zoned"} | {
 
 
 class Cell(NamedTuple):
-    """A value for the driver, with its column type. `kind` is empty for a null without a schema."""
+    """A value for the driver, with its column type. `kind` is empty for a null without a schema.
+
+    The kind `untyped` is the JSON text of a field whose schema allows values of several types.
+    """
 
     kind: str
     value: Any
-    scale: int = 30
+    scale: int = SCALE_MAX
     """The scale of a decimal, or the length of a bit string."""
     has_schema: bool = True
+    is_widened: bool = False
+    """Whether its type has replaced a narrower one of the schema, which the field's column may still have."""
+
+
+class _Column(NamedTuple):
+    """How the values of a field become cells. `convert` takes those that are not null."""
+
+    kind: str
+    convert: Convert | None = None
+    scale: int = SCALE_MAX
+    is_widened: bool = False
 
 
 class Move(NamedTuple):
@@ -84,7 +109,7 @@ class Write:
         return [cell.value for cell in (*self.values.values(), *self.key.values())]
 
 
-def _moment(type_: Type, value: Any) -> Any:
+def moment_for_driver(type_: Type, value: Any) -> Any:
     """Return a time of day as text, since MySQL's is also a duration, and a timestamp in UTC without its zone."""
     if value * type_.unit_ns % US if type(value) is int else nanos_of(value):
         raise ValueError(
@@ -108,26 +133,45 @@ def _json(value: Any) -> str:
     return write_json(value).decode()
 
 
-def _column(name: str, schema: Schema) -> tuple[str, Convert | None, int]:
-    """Return the `kind` of a field's cells, the conversion of its non-null values, and their `scale`."""
+def json_of(cell: Cell) -> str:
+    """Return the value of a cell as JSON text."""
+    if cell.kind in ("json", "untyped"):
+        return str(cell.value)
+    if cell.kind == "zoned":
+        return to_json(cell.value.replace(tzinfo=UTC)).decode()
+    return to_json(cell.value).decode()
+
+
+def _column(name: str, schema: Schema) -> _Column:
     type_ = meaning_of(schema)
-    if schema.name == _BITS:  # little-endian, and maybe without its leading zeros
+    return _plain_column(name, schema, type_)._replace(is_widened=type_.logical == WIDENED)
+
+
+def _plain_column(name: str, schema: Schema, type_: Type) -> _Column:
+    if schema.name == _BITS:
         length = int(schema.parameters.get("length", 2**31 - 1))
-        return "bits", lambda data: data and data[::-1].rjust((length + 7) // 8 * (length <= 4096), b"\0"), length
-    if type_.kind in ("decimal", "unsigned"):
-        return (
-            "decimal",
-            named(name, decimal),
-            0 if type_.kind == "unsigned" else type_.scale if type_.precision else 30,
-        )
+        return _Column("bits", partial(_bits, length), length)
+    if type_.kind == "unsigned":
+        return _Column("decimal", named(name, decimal), 0)
+    if type_.kind == "decimal":
+        return _Column("decimal", named(name, decimal), type_.scale if type_.precision else SCALE_MAX)
     if type_.kind in _KINDS:
         # As in the JDBC sinks. Connect's own type also stands for times without a zone, unlike those of the formats.
         kind = "timestamp" if type_.connect_name == TIMESTAMP_NAME else _KINDS[type_.kind]
-        return kind, named(name, partial(_moment, type_)) if type_.kind in TIMES else str, 30
+        return _Column(kind, named(name, partial(moment_for_driver, type_)) if type_.kind in TIMES else str)
     if schema.type in ("array", "map", "struct"):
         form = json_form(schema, path=name)
-        return "json", _json if form is None else lambda value: _json(form(value)), 30
-    return schema.type.value, _single if schema.type is SchemaType.FLOAT32 else None, 30
+        return _Column("json", _json if form is None else lambda value: _json(form(value)))
+    if is_json_text(type_):
+        return _Column("untyped")
+    return _Column(schema.type.value, _single if schema.type is SchemaType.FLOAT32 else None)
+
+
+def _bits(length: int, data: bytes) -> bytes:
+    """Debezium's bits are little-endian, and may lack their leading zeros."""
+    if not data or length > 4096:
+        return data[::-1]
+    return data[::-1].rjust((length + 7) // 8, b"\0")
 
 
 _columns: Final = PerSchema(lambda row: {field.name: _column(field.name, field.schema) for field in row.fields})
@@ -148,19 +192,26 @@ def _with_nanos(config: JdbcConfig, row: dict[str, Any], schema: Schema | None) 
     nanos: dict[str, Cell] = {}
     for name, column in _clocks(schema).items() if schema else ():
         if (found := named(name, nanos_of)(row.get(name))) is None:
-            nanos |= {column: Cell("", None)} if _is_identifier(column) else {}
+            nanos[column] = Cell("", None)
         elif config.pk_mode != "record_value" or name not in (config.pk_fields or row):
             row, nanos[column] = row | {name: without_nanos(row[name])}, Cell("int32", found)
     return _cells(row, schema) | nanos
 
 
-def _cell(value: Any, column: tuple[str, Convert | None, int] | None) -> Cell:
-    if column is not None:
-        kind, convert, scale = column
-        return Cell(kind, value if convert is None or value is None else convert(value), scale)
-    if (kind_of_value := _INFERRED.get(type(value))) is not None:
-        return Cell(kind_of_value, value, has_schema=False)
+def cell_of(value: Any) -> Cell:
+    """Return the cell of a value without a schema."""
+    if type(value) is int and not -(2**63) <= value < 2**63:
+        return Cell("decimal", Decimal(value), has_schema=False)
+    if (kind := _INFERRED.get(type(value))) is not None:
+        return Cell(kind, value, has_schema=False)
     return Cell("json", _json(value))
+
+
+def _cell(value: Any, column: _Column | None) -> Cell:
+    if column is None:
+        return cell_of(value)
+    kind, convert, scale, is_widened = column
+    return Cell(kind, value if convert is None or value is None else convert(value), scale, True, is_widened)
 
 
 def _cells(row: Mapping[str, Any], schema: Schema | None) -> dict[str, Cell]:
@@ -215,7 +266,12 @@ def _key(config: JdbcConfig, record: SinkRecord, values: dict[str, Cell]) -> dic
 
 
 def _is_identifier(name: object) -> bool:
-    return isinstance(name, str) and name.isprintable() and name == name.strip() and 0 < len(name.encode()) < 64
+    return (
+        isinstance(name, str)
+        and name.isprintable()
+        and name == name.strip()
+        and 0 < len(name.encode()) <= NAME_BYTES_MAX
+    )
 
 
 def _table_part(name: Any) -> str:
@@ -246,13 +302,13 @@ def write_of(config: JdbcConfig, record: SinkRecord) -> Write | None:
         if config.is_skipped(is_truncation=is_truncation):
             return None
         if is_truncation and isinstance(config, DebeziumJdbcConfig):
-            return _lowered(config, Write(table, "DELETE", {}, {}))
+            return _with_column_names(config, Write(table, "DELETE", {}, {}))
         if not config.delete_enabled or config.pk_mode != "record_key":
             raise DataError("the record is a deletion, which needs delete.enabled=true and pk.mode=record_key")
         key = {} if is_truncation else _key(config, record, {})
         return _with_move(config, record, source, Write(table, "DELETE", key, {}))
-    if not isinstance(row, dict):
-        raise DataError(f"the value is {type(row).__name__} and has no fields: check value.converter and transforms")
+    if not isinstance(row, dict) or (schema is not None and schema.type is SchemaType.MAP):
+        row, schema = _as_row(row, schema)
     omitted: Sequence[str] = config.placeholder.columns(row, schema)
     cells = _with_nanos(config, row | dict.fromkeys(omitted) if omitted else row, schema)
     key = _key(config, record, {name: cell for name, cell in cells.items() if name in row})
@@ -264,21 +320,49 @@ def write_of(config: JdbcConfig, record: SinkRecord) -> Write | None:
     }
     if not values and (not key or config.insert_mode.upper() == "UPDATE"):
         raise DataError("the value has no fields to write: check fields.whitelist")
-    for name in (*key, *values):
-        if not _is_identifier(name):
-            raise DataError(f"{name!r} cannot be a column's name: rename it with the transform ReplaceField")
     return _with_move(config, record, source, Write(table, config.insert_mode.upper(), key, values, omitted))
 
 
+def _as_row(value: Any, schema: Schema | None) -> tuple[dict[str, Any], Schema | None]:
+    """A map's keys are its columns. Any other value that is not a struct is the column `value`."""
+    if schema is None:
+        return {"value": value}, None
+    if schema.type is SchemaType.MAP:
+        return as_json(value, schema), None
+    return {"value": value}, _value_row(schema)
+
+
+_value_row: Final = PerSchema(lambda schema: struct_schema({"value": schema}))
+
+
 def _with_move(config: JdbcConfig, record: SinkRecord, source: Mapping[str, Any], write: Write) -> Write:
-    write = _lowered(config, write)
+    write = _with_column_names(config, write)
     if record.headers and config.pk_mode == "record_key" and write.action in ("DELETE", "UPSERT"):
         write.move = _move(record, write.key, source)
     return write
 
 
-def _lowered(config: JdbcConfig, write: Write) -> Write:
-    if not config.lowers_names:
-        return write
-    key, values = ({name.lower(): cell for name, cell in cells.items()} for cells in (write.key, write.values))
-    return Write(write.table.lower(), write.action, key, values, tuple(map(str.lower, write.omitted)))
+def _with_column_names(config: JdbcConfig, write: Write) -> Write:
+    fields = (*write.key, *write.values, *write.omitted)
+    names = _column_names(fields, is_mysql=config.is_mysql, is_lowered=config.lowers_names)
+    table = write.table.lower() if config.lowers_names else write.table
+    if names is None:
+        return replace(write, table=table) if config.lowers_names else write
+    key, values = ({names[name]: cell for name, cell in cells.items()} for cells in (write.key, write.values))
+    return Write(table, write.action, key, values, tuple(names[name] for name in write.omitted))
+
+
+@lru_cache(maxsize=256)
+def _column_names(fields: tuple[Any, ...], *, is_mysql: bool, is_lowered: bool) -> dict[Any, str] | None:
+    """Return the column of each field of a row, or None if each has its field's name."""
+    names, taken = dict[Any, str](), set[str]()
+    # Of the names that differ only in case, the one in lower case keeps its column.
+    for field in sorted(fields, key=str, reverse=True):
+        name = str(field).lower() if is_lowered else str(field)
+        folded = name.lower() if is_mysql else name
+        is_allowed = _is_identifier(name) and folded not in _SYSTEM_COLUMNS[is_mysql] and folded not in taken
+        if not is_allowed or (is_mysql and max(name) > "\uffff"):  # MySQL would store "?"
+            name = substitute_name(str(field)).lower()
+        taken.add(folded)
+        names[field] = name
+    return None if all(field == name for field, name in names.items()) else names

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from importlib import import_module
 from typing import Any, Final
 from urllib.parse import parse_qsl, unquote
@@ -11,7 +11,7 @@ from urllib.parse import parse_qsl, unquote
 from ottla.connect.api import ConfigError, ConnectError, DataError, RetriableError
 from ottla.connect.connectors.sql_sink.config import LIBPQ_OPTIONS, JdbcConfig
 from ottla.connect.connectors.sql_sink.dialect import UINT64_MAX, Dialect
-from ottla.connect.connectors.sql_sink.widening import ColumnType, column_type
+from ottla.connect.connectors.sql_sink.widening import ColumnType, mysql_type, postgresql_type
 from ottla.connect.host_logins import with_libpq_login
 
 _BAD_ROW: Final = (
@@ -23,10 +23,6 @@ _BAD_ROW: Final = (
 _CONFLICT: Final = ("40001", "40P01", 1205, 1213)
 _FULL: Final = ("53100", 1021, 1114)
 _DENIED: Final = ("42501", 1044, 1142, 1143)
-_SYSTEM_COLUMNS: Final = (  # PostgreSQL, InnoDB
-    {"tableoid", "xmin", "cmin", "xmax", "cmax", "ctid"},
-    {"db_row_id", "db_trx_id", "db_roll_ptr", "fts_doc_id"},
-)
 _COLUMNS_MAX: Final = (1600, 1017)
 
 
@@ -50,7 +46,7 @@ class Target:
     """A connection to the target database, in autocommit mode unless BEGIN was executed."""
 
     def __init__(self, config: JdbcConfig) -> None:
-        is_mysql = config.url.scheme in ("mysql", "mariadb")
+        is_mysql = config.is_mysql
         try:
             self._driver = import_module("pymysql" if is_mysql else "psycopg")
         except ImportError:
@@ -60,9 +56,9 @@ class Target:
         opener = self._driver if is_mysql else import_module("ottla.connect.connectors.postgresql.connection")
         with self._explained(otherwise=RetriableError):  # an outage of any length must not use up the task's restarts
             self._connection = opener.connect(**_settings(config, is_mysql=is_mysql))
+        self._is_mariadb = is_mysql and "mariadb" in self._connection.get_server_info().lower()
         if is_mysql:
-            is_mariadb = "mariadb" in self._connection.get_server_info().lower()
-            self.dialect = Dialect(True, "utf8mb4_nopad_bin" if is_mariadb else "utf8mb4_0900_bin")
+            self.dialect = Dialect(True, "utf8mb4_nopad_bin" if self._is_mariadb else "utf8mb4_0900_bin")
         self._cursor = self._connection.cursor()
         self._statement_bytes_max = self.execute("SELECT @@max_allowed_packet")[0][0] - 1024 if is_mysql else 0
 
@@ -136,8 +132,21 @@ class Target:
             self.execute(f"SELECT * FROM {self.dialect.table(table)} LIMIT 0")
         except MissingTable:
             return None
-        description, is_mysql = self._cursor.description or (), self.dialect.is_mysql
-        return {self.folded(found[0]): column_type(found[1], found[5], is_mysql=is_mysql) for found in description}
+        if self.dialect.is_mysql:
+            return self._mysql_columns(table)
+        return {found[0]: postgresql_type(found[1], found[4], found[5]) for found in self._cursor.description or ()}
+
+    def _mysql_columns(self, table: str) -> dict[str, ColumnType]:
+        quoted, definition = self.dialect.table(table), ""
+        if self._is_mariadb:  # its JSON is text with a constraint, which only the table's definition shows
+            with suppress(ConfigError):  # the user may have privileges on columns only
+                definition = self.execute(f"SHOW CREATE TABLE {quoted}")[0][1]
+        found = {}
+        for name, declaration, *_ in self.execute(f"SHOW COLUMNS FROM {quoted}"):
+            is_json = f"json_valid({self.dialect.quote(name) % ()})" in definition
+            text = declaration.decode() if isinstance(declaration, bytes) else declaration
+            found[self.folded(name)] = ColumnType("json") if is_json else mysql_type(text)
+        return found
 
     def row(self, table: str, key: Mapping[str, Any], columns: Sequence[str]) -> dict[str, Any] | None:
         """Return columns of the row with this key, in a form that can be written back, or None if there is none."""
@@ -166,12 +175,6 @@ class Target:
     def check_new_columns(self, names: Collection[str], existing: Collection[str]) -> None:
         """Raise `DataError` unless all of a row's columns can exist, so that a row that cannot be written adds none."""
         is_mysql, folded = self.dialect.is_mysql, set(map(self.folded, names))
-        if taken := folded.difference(existing) & _SYSTEM_COLUMNS[is_mysql]:
-            raise DataError(f"{min(taken)!r} names a system column: rename it with the transform ReplaceField")
-        if len(folded) < len(names):
-            raise DataError("two fields have the same name, ignoring case: rename one with the transform ReplaceField")
-        if is_mysql and (wide := [name for name in names if max(name) > "\uffff"]):  # MySQL would store "?"
-            raise DataError(f"{wide[0]!r} cannot be a column's name: rename it with the transform ReplaceField")
         if len(folded.union(existing)) > _COLUMNS_MAX[is_mysql]:
             raise DataError(f"the table would have more than {_COLUMNS_MAX[is_mysql]} columns")
 

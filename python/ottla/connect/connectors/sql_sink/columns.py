@@ -1,0 +1,131 @@
+"""Keeps the columns of the target's tables in step with the records.
+
+A value goes to its column if that keeps it exactly. Otherwise `auto.evolve` widens the column, or adds the companion
+column `NAME__json`. Without `auto.evolve` no table is altered, but a companion column that exists is used.
+"""
+
+from __future__ import annotations
+
+import logging
+from typing import Final
+
+from ottla._columns.column_names import COMPANION, substitute_name
+from ottla.connect.api import DataError
+from ottla.connect.connectors.sql_sink.rows import NAME_BYTES_MAX, Cell, Write, json_of
+from ottla.connect.connectors.sql_sink.target import DuplicateColumn, Target
+from ottla.connect.connectors.sql_sink.widening import ColumnType, bit_text, stored_form, wider_type
+
+log = logging.getLogger("ottla.connect.sql_sink")
+
+_ALWAYS_FITS: Final = frozenset(("boolean", "double", "int64", "json", "string", "zoned", "timestamp", "date"))
+"""A cell of these kinds needs no check in a column of the same kind."""
+
+
+def typed_names(write: Write) -> list[str]:
+    return [name for name, cell in (write.key | write.values).items() if cell.kind]
+
+
+def companion_of(name: str) -> str:
+    bytes_max = NAME_BYTES_MAX - len(COMPANION)
+    return (name if len(name.encode()) <= bytes_max else substitute_name(name, bytes_max)) + COMPANION
+
+
+class TableColumns:
+    """The columns of one table that exists. Its methods alter the table, so call them outside a transaction.
+
+    Attributes:
+        types: The type of each column by its `folded` name, as of the last `refresh`.
+    """
+
+    def __init__(self, target: Target, table: str, *, may_alter: bool) -> None:
+        self._target = target
+        self._table = table
+        self._may_alter = may_alter
+        self.refresh()
+
+    def refresh(self) -> None:
+        """Read the columns again, which another task or a user may have altered."""
+        self.types = self._target.columns(self._table) or {}
+        self._has_companions = any(name.endswith(COMPANION) for name in self.types)
+
+    def _type_of(self, name: str) -> ColumnType | None:
+        return self.types.get(self._target.folded(name))
+
+    def fit(self, write: Write) -> None:
+        """Change the table and the write so that each value is stored exactly, or raise `DataError`."""
+        for name, cell in (write.key | write.values).items():
+            if not cell.kind and self._type_of(name) is None:  # a null without a schema has no type
+                del write.values[name]
+                continue
+            if self._type_of(name) is None:
+                self._add(write, name, cell)
+            if self._has_companions and name in write.values and self._type_of(companion_of(name)):
+                write.values.setdefault(companion_of(name), Cell("", None))  # an upsert replaces the earlier value
+            self._fit_cell(write, name, cell)
+
+    def _fit_cell(self, write: Write, name: str, cell: Cell) -> None:
+        column = self._type_of(name) or ColumnType("")
+        if cell.kind == column.kind and cell.kind in _ALWAYS_FITS and not column.is_unsigned:
+            return
+        cells = write.key if name in write.key else write.values
+        if column.kind == "bits":
+            cells[name] = cell if self._target.dialect.is_mysql else bit_text(cell)
+            return
+        if self._may_alter and self._wider_type(name, cell) is not None:
+            self._widen(write, name, cell)
+        stored = self._stored_form(name, cell)
+        if stored is None and self._type_of(companion_of(name)) is None:
+            self.refresh()
+            stored = self._stored_form(name, cell)
+        if stored is None:
+            self._set_aside(write, name, cell)
+        else:
+            cells[name] = stored
+
+    def _stored_form(self, name: str, cell: Cell) -> Cell | None:
+        return stored_form(self._type_of(name) or ColumnType(""), cell)
+
+    def _wider_type(self, name: str, cell: Cell) -> Cell | None:
+        return wider_type(self._type_of(name) or ColumnType(""), cell, is_mysql=self._target.dialect.is_mysql)
+
+    def _widen(self, write: Write, name: str, cell: Cell) -> None:
+        self.refresh()
+        if (wider := self._wider_type(name, cell)) is not None:
+            was_bytes = self.types[self._target.folded(name)].kind == "bytes"
+            dialect = self._target.dialect
+            self._target.execute(
+                dialect.retype(self._table, name, wider, is_key=name in write.key, was_bytes=was_bytes)
+            )
+            self.refresh()
+
+    def _set_aside(self, write: Write, name: str, cell: Cell) -> None:
+        """Move a value to its companion column."""
+        companion, text = companion_of(name), Cell("companion", json_of(cell))
+        is_missing = self._type_of(companion) is None
+        is_taken = companion in write.values and write.values[companion].value is not None
+        if name in write.key or is_taken or (is_missing and not self._may_alter):
+            kind = self.types[self._target.folded(name)].kind
+            problem = f"{self._table}.{name} is of the type {kind}, which cannot hold {text.value[:100]}"
+            if name in write.key or is_taken:
+                raise DataError(f"{problem}: ALTER its type")
+            raise DataError(f"{problem}: ALTER its type, add a JSON column {companion}, or set auto.evolve=true")
+        write.values |= {name: Cell("", None), companion: text}
+        if is_missing:
+            self._add(write, companion, text)
+            problem = "%s: the column %r cannot hold some values of its field exactly. They are in %r, as JSON"
+            log.warning(problem, self._table, name, companion)
+
+    def _add(self, write: Write, name: str, cell: Cell) -> None:
+        target, table = self._target, self._table
+        self.refresh()
+        if self._type_of(name) is not None:
+            return
+        if not self._may_alter or name in write.key:
+            raise DataError(f"{table} has no column {name}: add it, or check auto.evolve and fields.whitelist")
+        target.check_new_columns(typed_names(write), self.types)
+        try:
+            target.execute(f"ALTER TABLE {target.dialect.table(table)} ADD {target.dialect.column(name, cell)}")
+        except DuplicateColumn as error:
+            if target.folded(name) not in (target.columns(table) or {}):
+                raise DataError(f"the database rejected the row's columns: {error}") from error
+        self.refresh()
