@@ -43,8 +43,10 @@ def written(directory: Path, records: list[api.SinkRecord], **settings: Any) -> 
 def test_columns_grow_and_a_changed_type_starts_a_new_file(tmp_path: Path, suffix: str) -> None:
     values = [{"a": 1, "b": None}, {"a": 2**70}, {"b": {"c": [1, 2.5]}}, None, {"a": [1, "x"]}, {"a": "one"}, "text"]
     files, rejected = written(tmp_path, records_of(values), format=suffix)
-    assert rows_of(files) == [{"a": 1, "b": None}, {"a": None, "b": {"c": [1, 2.5]}}, {"a": "one"}, {"value": "text"}]
-    assert (len(files), rejected) == (3, [1, 3, 4])
+    first_file = [{"a": 1, "b": None}, {"a": 2**70, "b": None}, {"a": None, "b": {"c": [1, 2.5]}}]
+    mixed = ["1", '"x"' if suffix == "avro" else "x"]
+    assert rows_of(files) == [*first_file, {"a": mixed}, {"a": "one"}, {"value": "text"}]
+    assert (len(files), rejected) == (4, [3])
 
 
 @pytest.mark.parametrize("suffix", ["avro", "parquet"])
@@ -171,7 +173,7 @@ def test_files_agree_on_the_type_of_a_column_that_is_null_in_one(tmp_path: Path,
     empty = {"n": 1, "a": None, "b": {"c": None}, "d": []}
     full = {"n": 0.5, "a": 2, "b": {"c": True}, "d": [3]}
     files, rejected = written(tmp_path, records_of([{"a": None}, empty, full, empty]), format=suffix, flush_size=1)
-    assert (rows_of(files)[1:], rejected) == ([{"n": 1}, full, empty], [])
+    assert (rows_of(files)[1:], rejected) == ([{"n": 1, "b__json": '{"c":null}', "d__json": "[]"}, full, empty], [])
     if suffix == "parquet":
         first, _, third, fourth = (polars.read_parquet(data).schema for _, data in sorted(files.items()))
         assert third == fourth
@@ -202,9 +204,8 @@ def test_confluents_class_names_bring_their_defaults() -> None:
         connector(s3, s3_compression_type="gzip")
 
 
-@pytest.mark.parametrize(("suffix", "name"), [("avro", "a b"), ("avro", "\ud800"), ("parquet", "\ud800")])
-def test_a_field_name_that_cannot_be_written_rejects_only_its_record(tmp_path: Path, suffix: str, name: str) -> None:
-    files, rejected = written(tmp_path, records_of([{"a": 1}, {"a": 2, name: 1}, {"a": 3}]), format=suffix)
+def test_a_field_name_that_cannot_be_written_rejects_only_its_record(tmp_path: Path) -> None:
+    files, rejected = written(tmp_path, records_of([{"a": 1}, {"a": 2, "\ud800": 1}, {"a": 3}]), format="parquet")
     assert (rows_of(files), len(files), rejected) == ([{"a": 1}, {"a": 3}], 1, [1])
 
 
@@ -221,7 +222,8 @@ def test_lists_of_wide_structs_are_bounded(tmp_path: Path, suffix: str, monkeypa
 def test_field_names_that_never_repeat_are_bounded(tmp_path: Path) -> None:
     values = [{"a": [[{f"f{number}": 1}] for number in range(20_000)]}, {"a": [[{"x": 1}], None, [{"y": 2}, None]]}]
     files, rejected = written(tmp_path, records_of(values), format="avro")
-    assert (rows_of(files), rejected) == ([{"a": [[{"x": 1, "y": None}], None, [{"x": None, "y": 2}, None]]}], [0])
+    texts = [[f'{{"f{number}":1}}'] for number in range(20_000)], [['{"x":1}'], None, ['{"y":2}', None]]
+    assert (rows_of(files), rejected) == ([{"a": part} for part in texts], [])
 
 
 def test_digits_in_a_string_are_not_read_as_a_date_of_the_sixteenth_century(tmp_path: Path) -> None:

@@ -71,11 +71,13 @@ def test_inferred_columns_follow_the_records(topic: Topic, tmp_path: Path) -> No
         for value in values:
             topic.add(value)
         assert sync(topic, tmp_path) == []
-    nulls = dict.fromkeys(("n", "at", "in", "items", "later"))
+    nulls = dict.fromkeys(("n", "at", "in", "items", "none", "later"))
     # Not with pyiceberg, which reads a null list of structs as an empty one.
     assert tables.values(tables.by_polars(tmp_path)) == [
         nulls,
-        nulls | {"n": 1.0, "at": "2026-01-01", "in": {"a": 1.0, "b": None}, "items": [{"x": 1.0, "y": None}]},
+        nulls
+        | {"n": 1.0, "at": "2026-01-01", "in": {"a": 1.0, "b": None}, "items": [{"x": 1.0, "y": None}]}
+        | {"none": {"_": None}},
         nulls | {"n": 2.0, "later": "x", "in": {"a": 2.0, "b": [True]}},
         nulls,
         nulls | {"n": 2.5, "in": {"a": 0.5, "b": None}, "items": [{"x": 1.5, "y": "é"}, None]},
@@ -123,16 +125,7 @@ def test_a_record_that_does_not_fit_is_reported_and_changes_no_column(
     for _ in range(40):
         deep = {"a": deep}
     bad = {
-        "'id' has the type string": {"new": 1, "id": "x"},
-        "'id' has the type boolean": {"id": True},
-        "long without rounding": {"id": 0.5},
-        "does not fit its column": {"new": 1, "id": 2**63},
-        "surrogate": {"new": "\ud800"},
-        "'ID' has the name of another": {"ID": 1},
-        "'_kafka_offset' has the name": {"_kafka_offset": 1},
-        "cannot be a column's name": {"": 1},
-        "'new' has the type string": {"new": [1, "a"]},
-        "needs an object": [1],
+        "surrogate": {"new": "\ud800", "id": "x"},
         "more than 30 levels": deep,
         "more than 2000 columns": {f"c{number}": 1 for number in range(2000)},
     }
@@ -362,14 +355,15 @@ def test_new_fields_do_not_expand_earlier_lists_without_bound(topic: Topic, tmp_
     topic.add({"a": [WIDE]})
     assert sync(topic, tmp_path) == []  # Iceberg adds the fields without a rewrite
     topic.add({"n": 0.5})
-    ((_, error),) = sync(topic, tmp_path)
-    assert "an earlier row is too large" in error
+    assert sync(topic, tmp_path) == []  # a rewrite would expand the first row, so the column keeps its type
+    scan = tables.table_at(tmp_path).scan(selected_fields=("n", "n__json"))
+    assert {"n": None, "n__json": "0.5"} in scan.to_arrow().to_pylist()
 
 
-def test_a_list_whose_field_names_never_repeat_is_rejected(topic: Topic, tmp_path: Path) -> None:
+def test_a_list_whose_field_names_never_repeat_is_json_text(topic: Topic, tmp_path: Path) -> None:
     topic.add({"a": [{f"f{number}": 1} for number in range(20_000)]})
-    ((_, error),) = sync(topic, tmp_path)
-    assert "too many fields" in error
+    assert sync(topic, tmp_path) == []
+    assert read(tmp_path) == [{"a": [f'{{"f{number}":1}}' for number in range(20_000)]}]
 
 
 def test_infinite_times_sort_around_all_others(topic: Topic, tmp_path: Path) -> None:

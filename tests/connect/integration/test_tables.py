@@ -121,17 +121,18 @@ def test_known_json_is_not_converted_record_by_record(lab: Lab, monkeypatch: pyt
         lab.synced("--upsert")
         patch.delattr("ottla.connect.connectors.iceberg.rows.converted")
         lab.write(row, None, row | {"n": 2}, row, None, keys=[b"b", b"a", b"b", b"\0\0\0\0\0\0\0\1", b"unknown"])
-        assert lab.synced("--upsert") == [row | {"n": 2, "null": None}, row | {"null": None}]
+        absent = {"null": None, "empty": None}
+        assert lab.synced("--upsert") == [row | {"n": 2} | absent, row | absent]
 
 
 def test_a_bad_record_stops_the_sync_or_becomes_a_dead_letter(lab: Lab) -> None:
     lab.write({"n": 0, "x": 0.5, "s": ""})
     lab.synced()
-    bad = [{"n": "one"}, b"{", b"\0\0\0\0\7x", b'{"s": "\xff"}', {"x": 2**60 + 1}, b'{"n": 1}{"n": 2}']
+    bad = [b'{"s": "\\ud800"}', b"{", b"\0\0\0\0\7x", b'{"s": "\xff"}', b'{"x": 1.}', b'{"n": 1}{"n": 2}']
     lab.write({"n": 1}, *bad, {"n": 2})
     for _ in range(2):
         error = lab.failure()
-        assert f"{lab.topic}-0@2: the field 'n' has the type string" in error
+        assert f"{lab.topic}-0@2: the value does not fit its column" in error
         assert "--dead-letter-topic" in error
         assert [row["n"] for row in tables.read(lab.location)] == [0, 1]
     options = "--dead-letter-topic", f"{lab.topic}-dead"

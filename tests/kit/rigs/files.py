@@ -42,7 +42,7 @@ class FileStream(Rig):
 
 
 class Files(Rig):
-    """Each batch becomes files in two directories. Parquet has no column for a list of a number and a text."""
+    """Each batch becomes files in two directories. Avro and Parquet cannot hold a lone surrogate."""
 
     connector = "FilesSink"
     fast = ("rejected-none", "frozen-all")
@@ -52,7 +52,7 @@ class Files(Rig):
         return {"connector.class": self.connector, "directory": str(self.directory / "files")} | self.more
 
     def rejected_value(self, item: Item) -> Any:
-        return self.value(item) | {"mixed": [1, "text"]}
+        return self.value(item) | {"half": "\ud800"}
 
     def files(self, topic: str) -> dict[str, bytes]:
         return {str(file): file.read_bytes() for file in self.directory.glob(f"files/{topic}/*/*")}

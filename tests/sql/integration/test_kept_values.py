@@ -84,10 +84,11 @@ class Topic:
     def sql(self, columns: str) -> list[Any]:
         return run(self.broker, f'select {columns} from "{self.name}"')[0]
 
+    def run(self, *words: Any) -> Any:
+        return self._command(*words, "-b", self.broker.bootstrap_servers, "--registry", self.url)
+
     def sync(self, name: str = "table", *options: str) -> Any:
-        servers = "-b", self.broker.bootstrap_servers, "--registry", self.url
-        location = self.directory / name
-        return self._command("tables", "sync", self.name, "--location", location, "--until-end", *servers, *options)
+        return self.run("tables", "sync", self.name, "--location", self.directory / name, "--until-end", *options)
 
     def table(self, name: str = "table", *options: str) -> list[dict[str, Any]]:
         assert (ran := self.sync(name, *options)).status == 0, ran.err
@@ -219,8 +220,10 @@ def test_undeclared_json_fields_are_kept(topic: Topic) -> None:
         assert [dict.fromkeys(rows[0]) | row for row in topic.file_rows(format_)] == rows
     assert topic.cells()[1]["n"] == 5
     topic.add(OPEN, {"n": "five", "o": {"q": True}})
+    assert [row["n"] for row in topic.scan()] == [None, "5", None, "five"]
+    for table in (topic.table(), topic.table("slow", *SLOW)):
+        assert [(row["n"], row["n__json"]) for row in table[1::2]] == [(5, None), (None, '"five"')]
     for found in (topic.scan(), topic.table(), topic.table("slow", *SLOW)):
-        assert [row["n"] for row in found] == [None, "5", None, "five"]
         assert [row["o"] for row in found[2:]] == [{"p": 0.5, "q": None}, {"p": None, "q": True}]
 
 

@@ -8,28 +8,34 @@ import json
 import os
 import re
 import zlib
+from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import replace as replace_schema
+from decimal import Decimal
 from typing import Any, Final
 
 import msgspec
 from msgspec.structs import replace
 
 from ottla._columns.cells import Budget, Cells, TooLarge, row_bytes
+from ottla._columns.column_names import COMPANION, substitute_name
 from ottla._columns.extension import extended, with_nanos_apart
 from ottla._schemas.resolution import EXACT, merged
 from ottla._schemas.types import NODES_MAX, NULL, Field, Type
-from ottla._schemas.values import Mismatch, width_of
+from ottla._schemas.values import Mismatch, to_json, width_of
 from ottla.connect.api import DataError, Schema, SchemaType, SinkRecord, struct
 from ottla.connect.connectors.files.config import FilesConfig
 from ottla.connect.connectors.values import as_json, inferred_type, typed_rows
 from ottla.connect.convert.json_values import write_json
+from ottla.connect.convert.names import with_allowed_names
 from ottla.connect.convert.text import text_of
 from ottla.connect.convert.typed import to_schema, to_type, with_fields_of
 
 _NO_COLUMNS: Final = Type("record", fields=(Field("_", Type("string", nullable=True)),))
 """Parquet has no file without columns."""
+RENAMED_FIELDS: Final = "ottla.renamed.fields"
+"""The key in an Avro file's metadata for a JSON object with the original name of each renamed field."""
 _BLOCK_ROWS: Final = 1000
 _encode_json: Final = msgspec.json.Encoder(decimal_format="number").encode
 Report = Callable[[SinkRecord, DataError], None]
@@ -61,7 +67,7 @@ class Encoder:
     def files(self, records: Sequence[SinkRecord], report: Report) -> Iterator[tuple[Sequence[SinkRecord], bytes]]:
         """Yield the records and the content of each file, and report the records that the format cannot hold."""
         is_inferred = self._suffix in ("avro", "parquet") and records[0].value_schema is None
-        for run, type_ in _runs(records, report) if is_inferred else [(records, None)]:
+        for run, type_ in _runs(records) if is_inferred else [(records, None)]:
             try:
                 data = self._encode(run, type_)
             except DataError:  # split the file if its records fail only under common columns
@@ -82,7 +88,8 @@ class Encoder:
     def _encodable(self, records: Sequence[SinkRecord], is_inferred: bool, report: Report) -> list[SinkRecord]:
         """Bisect to find the records that cannot be encoded, report them, and return the others."""
         try:
-            self._encode(records, inferred_type(record.value for record in records) if is_inferred else None)
+            values = (record.value for record in records)
+            self._encode(records, inferred_type(values, strict=False) if is_inferred else None)
         except DataError as error:
             if middle := len(records) // 2:
                 halves = records[:middle], records[middle:]
@@ -106,19 +113,49 @@ class Encoder:
             if schema is not None:
                 return _avro(schema, values) if self._suffix == "avro" else _parquet(*typed_rows(values, schema))
             assert inferred is not None
-            row = _completed(inferred, self._earlier.get(records[0].topic, NULL))
-            if inferred.kind != "record":
-                row, values = row and Type("record", fields=(Field("value", row),)), [{"value": v} for v in values]
-            if self._suffix == "parquet":
-                return _parquet(row or _NO_COLUMNS, values)
-            for value in values if row and _has_records_in_lists(row) else ():
-                Cells(row or _NO_COLUMNS, Budget())(value)
-            return _avro(to_schema(row or _NO_COLUMNS) or struct({}), values)
+            return self._without_schema(values, inferred, self._earlier.get(records[0].topic, NULL))
         except (ValueError, TypeError, ArithmeticError, NotImplementedError) as error:
             raise DataError(f"format {self._suffix} cannot hold the record: {error}") from None
 
+    def _without_schema(self, values: Sequence[Any], inferred: Type, earlier: Type) -> bytes:
+        if inferred.kind != "record":
+            inferred, earlier = (Type("record", fields=(Field("value", part),)) for part in (inferred, earlier))
+            values = [{"value": value} for value in values]
+        row = _completed(inferred, earlier) or _NO_COLUMNS
+        if self._suffix == "parquet":
+            return _parquet(row, [_stored(value, row) for value in values] if _has_kind(row, "json") else values)
+        for value in values if _has_records_in_lists(row) else ():
+            Cells(row, Budget())(value)  # raises for a value that would expand too much
+        if _has_kind(row, "any", "decimal", "json"):
+            values = [_stored(value, row, has_json_text=True) for value in values]
+        return _avro(to_schema(row) or struct({}), values)
 
-def _runs(records: Sequence[SinkRecord], report: Report) -> Iterator[tuple[Sequence[SinkRecord], Type | None]]:
+
+def _has_kind(type_: Type, *kinds: str) -> bool:
+    parts = (*type_.parts, *(field.type for field in type_.fields))
+    return type_.kind in kinds or any(_has_kind(part, *kinds) for part in parts)
+
+
+def _stored(value: Any, type_: Type, *, has_json_text: bool = False) -> Any:
+    """Fill the companion columns of a value without a schema. With `has_json_text`, untyped parts become JSON too."""
+    if value is None:
+        return None
+    if type_.kind == "json" or (type_.kind == "any" and has_json_text):
+        return to_json(value).decode()
+    if type_.kind == "decimal":
+        return Decimal(value)
+    if type_.kind == "array":
+        return [_stored(element, type_.parts[0], has_json_text=has_json_text) for element in value]
+    if type_.kind != "record":
+        return value
+    row = {}
+    for field in type_.fields:
+        source = field.name.removesuffix(COMPANION) if field.type.kind == "json" else field.name
+        row[field.name] = _stored(value.get(source), field.type, has_json_text=has_json_text)
+    return row
+
+
+def _runs(records: Sequence[SinkRecord]) -> Iterator[tuple[Sequence[SinkRecord], Type | None]]:
     """Split records without a schema wherever a column would change its type. Yield each run with its type."""
     run: list[SinkRecord] = []
     known, at, step = NULL, 0, len(records)
@@ -132,30 +169,36 @@ def _runs(records: Sequence[SinkRecord], report: Report) -> Iterator[tuple[Seque
             if step := len(some) // 2:
                 continue
             at, step = at + 1, 1
-            try:
-                alone = inferred_type([some[0].value])
-            except Mismatch as error:
-                report(some[0], DataError(f"{error}: format jsonl can hold it"))
-                continue
+            alone = inferred_type([some[0].value], strict=False)
             yield from [(run, known)] if run else ()
             run, known = list(some), alone
     yield from [(run, known)] if run else ()
 
 
 def _completed(type_: Type, earlier: Type) -> Type | None:
-    """Fill in unknown types from earlier files, and drop the fields that remain unknown: a guess would disagree."""
-    if type_.kind == "null" or ((type_.kind, earlier.kind) == ("long", "double") and type_.wire != EXACT):
+    """Fill in unknown types from earlier files. Return None for one that remains unknown: a guess would disagree."""
+    if type_.kind == "null":
         return None if earlier.kind == "null" else _completed(earlier, NULL)
+    if (type_.kind, earlier.kind) == ("long", "double") and type_.wire != EXACT:
+        return _completed(earlier, NULL)
     if type_.kind == "record":
-        before = {field.name: field.type for field in earlier.fields}
-        parts = ((field.name, _completed(field.type, before.get(field.name, NULL))) for field in type_.fields)
-        if not (fields := tuple(Field(name, part) for name, part in parts if part)):
-            return _completed(earlier, NULL) if before else None
-        return Type("record", nullable=True, fields=fields)
+        if fields := tuple(_completed_fields(type_, earlier)):
+            return Type("record", nullable=True, fields=fields)
+        return _completed(earlier, NULL) if earlier.fields else None
     if type_.kind == "array":
         element = _completed(type_.parts[0], earlier.parts[0] if earlier.parts else NULL)
         return element and Type("array", nullable=True, parts=(element,))
     return replace(type_, nullable=True, wire="")
+
+
+def _completed_fields(record: Type, earlier: Type) -> Iterator[Field]:
+    """A field that was only null has no column. An empty list or object is a value, so it gets a companion column."""
+    before = {field.name: field.type for field in earlier.fields}
+    for field in record.fields:
+        if (part := _completed(field.type, before.get(field.name, NULL))) is not None:
+            yield Field(field.name, part)
+        elif field.type.kind != "null":
+            yield Field(field.name + COMPANION, Type("json", nullable=True))
 
 
 def _has_records_in_lists(type_: Type) -> bool:
@@ -177,14 +220,27 @@ def _csv(rows: Sequence[dict[str, Any]]) -> bytes:
     return out.getvalue().encode()
 
 
-def _check_avro_names(schema: Schema) -> None:
-    """Reject invalid field names, for which Java's readers would reject the whole file."""
-    for field in schema.fields:
-        if not re.fullmatch(r"[^\W\d]\w*", field.name):
-            raise DataError(f"Avro allows no field named {field.name!r}: rename it with the transform ReplaceField")
-        _check_avro_names(field.schema)
-    if schema.element is not None:
-        _check_avro_names(schema.element)
+class _AvroNames:
+    """Chooses names that Avro allows. Java's readers would reject the whole file for any other.
+
+    Attributes:
+        originals: The name in the records, by each name that replaces one.
+    """
+
+    def __init__(self) -> None:
+        self.originals: dict[str, str] = {}
+
+    def __call__(self, names: Sequence[str]) -> list[str]:
+        plain = [re.sub(r"\W|^(?=\d|$)", "_", name) for name in names]
+        counts = Counter(plain)
+        found = []
+        for name, new in zip(names, plain, strict=True):
+            is_taken = counts[new] > 1 or self.originals.get(new, name) != name
+            chosen = f"_{substitute_name(name)}" if new != name and is_taken else new
+            if chosen != name:
+                self.originals[chosen] = name
+            found.append(chosen)
+        return found
 
 
 def _avro(schema: Schema, values: Sequence[Any]) -> bytes:
@@ -195,13 +251,16 @@ def _avro(schema: Schema, values: Sequence[Any]) -> bytes:
     if schema.type is not SchemaType.STRUCT:
         schema, values = struct({"value": schema}), [{"value": value} for value in values]
     type_ = extended(to_type(schema), values)
-    schema, values = with_fields_of(schema, type_), list(with_nanos_apart(values, type_))
-    _check_avro_names(schema)
+    schema, rename = with_allowed_names(with_fields_of(schema, type_), names := _AvroNames())
+    values = list(map(rename, with_nanos_apart(values, type_)))
     avro = json.dumps(to_avro(replace_schema(schema, optional=False), keeps_precision=True))
     texts = avro, '{"type":"map","values":"bytes"}', '"long"', '"bytes"'
     write, meta, long, data = (AvroCodec({"": text}).write for text in texts)
     sync = os.urandom(16)
-    parts = [b"Obj\1", meta({"avro.schema": avro.encode(), "avro.codec": b"deflate"}), sync]
+    metadata = {"avro.schema": avro.encode(), "avro.codec": b"deflate"}
+    if names.originals:
+        metadata[RENAMED_FIELDS] = json.dumps(names.originals).encode()
+    parts = [b"Obj\1", meta(metadata), sync]
     for start in range(0, len(values), _BLOCK_ROWS):
         block = values[start : start + _BLOCK_ROWS]
         parts += long(len(block)), data(zlib.compress(b"".join(map(write, block)), wbits=-15)), sync

@@ -11,6 +11,7 @@ import pyarrow as pa
 from msgspec import UNSET
 
 from ottla._columns.arrow import arrow_type as column_type
+from ottla._columns.arrow import with_elements
 from ottla._schemas.logical import logical_type
 from ottla._schemas.resolution import counterparts, is_tagged
 from ottla._schemas.types import Field, Type, branch_names
@@ -124,10 +125,17 @@ def _fields_of(type_: Type) -> tuple[Field, ...]:
     return tuple(map(Field, branch_names(type_), type_.parts)) if is_tagged(type_) else type_.fields
 
 
+def _with_a_leaf(struct: Any, stored: Any) -> Any:
+    """Parquet has no empty structs. One whose fields have only been null is stored with a text column of nulls."""
+    if stored or not all(pa.types.is_null(field.type) for field in struct):
+        return struct
+    return pa.struct([*(field for field in struct if field.name != UNKNOWN.name), (UNKNOWN.name, pa.string())])
+
+
 class Evolution:
     """The Iceberg schema that holds rows of the type `new`, if the table's rows have the type `old`.
 
-    A field that has only been null gets an `_UNTYPED` column. Other fields whose type is not known yet are left out.
+    A field that has only been null gets an `_UNTYPED` column.
 
     Attributes:
         schema: The new schema, or None if the table's schema suffices.
@@ -168,35 +176,35 @@ class Evolution:
         fields, typed = ({field["name"]: field for field in some} for some in (old, filter(_is_typed, old)))
         for field in wanted:
             before = typed.get(field.name, {"name": field.name, "required": False})
-            if found := self._typed(before.get("id"), before.get("type"), field.type, top or field.name):
-                fields[field.name] = before | {"id": found[0], "type": found[1]}
-        for field in wanted if fields else ():  # Parquet has no empty structs
+            if not pa.types.is_null(field.type):
+                field_id, kind = self._typed(before.get("id"), before.get("type"), field.type, top or field.name)
+                fields[field.name] = before | {"id": field_id, "type": kind}
+        for field in wanted:
             if pa.types.is_null(field.type) and field.name not in fields and field.name != UNKNOWN.name:
                 fields[field.name] = {"name": field.name, "required": False, "id": next(self._ids)} | _UNTYPED
         is_sorted = len(fields) > len(old) and top is None  # new columns go before Kafka's
         return sorted(fields.values(), key=lambda field: is_sorted and field["name"] in KAFKA_NAMES)
 
-    def _typed(self, field_id: int | None, old: Any, kind: Any, top: str) -> tuple[int, Any] | None:
-        """Return the id and the Iceberg type of a field, or None if its type is unknown."""
-        if pa.types.is_null(kind):
-            return None
+    def _typed(self, field_id: int | None, old: Any, kind: Any, top: str) -> tuple[int, Any]:
+        """Return the id and the Iceberg type of a field."""
         made: Any
         kind = _STORED_AS.get(kind, kind)
         if old == "" or (old is not None and isinstance(old, str) == pa.types.is_nested(kind)):
             field_id = old = None
             self.replaced.add(top)
         if pa.types.is_struct(kind):
-            if not (fields := self._fields(old["fields"] if old else [], kind, top)):
-                return None
-            made = {"type": "struct", "fields": fields}
+            made = {
+                "type": "struct",
+                "fields": self._fields(old["fields"] if old else [], _with_a_leaf(kind, old), top),
+            }
         elif pa.types.is_map(kind) or pa.types.is_list(kind):
             is_map, old = pa.types.is_map(kind), old or {}
             parts = {"value": kind.item_type, "key": kind.key_type} if is_map else {"element": kind.value_type}
             made = {"type": "map", "value-required": False} if is_map else {"type": "list", "element-required": False}
             for name, part in parts.items():
-                if (found := self._typed(old.get(f"{name}-id"), old.get(name), part, top)) is None:
-                    return None
-                made[f"{name}-id"], made[name] = found
+                # Lists that have only been empty are stored as lists of text, until an element shows their type.
+                stored = pa.string() if pa.types.is_null(part) else part
+                made[f"{name}-id"], made[name] = self._typed(old.get(f"{name}-id"), old.get(name), stored, top)
         elif old is not None and arrow_type(old) == kind:
             made = old
         else:
@@ -211,8 +219,22 @@ class Evolution:
 def conformed(batch: Any, schema: Any) -> Any:
     """Return a record batch with the columns of `schema`, by name. Raises `ValueError` if a value would change."""
     names = set(batch.schema.names)
-    arrays = [batch.column(f.name).cast(f.type) if f.name in names else pa.nulls(len(batch), f.type) for f in schema]
+    arrays = [_cast(batch.column(f.name), f.type) if f.name in names else pa.nulls(len(batch), f.type) for f in schema]
     return pa.RecordBatch.from_arrays(arrays, schema=schema)
+
+
+def _cast(array: Any, kind: Any) -> Any:
+    """Arrow casts nothing to the null type, not even the text columns of nulls that stand for it in data files."""
+    if "null" not in str(kind) or array.type == kind:
+        return array.cast(kind)
+    if pa.types.is_null(kind) and array.null_count == len(array):
+        return pa.nulls(len(array))
+    if pa.types.is_struct(kind) and pa.types.is_struct(array.type):
+        children = conformed(pa.RecordBatch.from_struct_array(array), pa.schema(kind))
+        return pa.StructArray.from_arrays(children.columns, fields=list(kind), mask=array.is_null())
+    if pa.types.is_list(kind) and pa.types.is_list(array.type):
+        return with_elements(array, lambda elements: _cast(elements, kind.value_type)).cast(kind)
+    return array.cast(kind)
 
 
 class Footprint:

@@ -19,9 +19,10 @@ from msgspec.structs import replace
 from ottla._columns.arrow import arrow_type, resolved, resolved_fields, struct_of, type_of_arrow
 from ottla._columns.cells import Budget
 from ottla._schemas.registry.framing import SchemaId
-from ottla._schemas.resolution import BRANCH, counterparts, merged, short_name
+from ottla._schemas.resolution import BRANCH, counterparts, merged, short_name, unnumbered
 from ottla._schemas.types import Field, Type
 from ottla.connect.connectors.iceberg.columns import KAFKA_NAMES, Footprint, check_names, conformed, slices
+from ottla.connect.connectors.iceberg.fitting import keeps_types
 from ottla.connect.connectors.values import UNKNOWN
 
 KINDS_MAX: Final = 100
@@ -67,11 +68,20 @@ class Layout(Struct, frozen=True):
             ranks[name] = rank
         if (new := merged(old, writer, strict=True)) is self.kinds.get(name):
             return self if ranks == self.ranks else replace(self, ranks=ranks)
+        if not keeps_types(old, new):
+            raise ValueError("a column with a type would become JSON text")
         if len(kinds := self.kinds | {name: _with_earlier_names(new, old)}) > KINDS_MAX:
             raise ValueError(f"the topic has more than {KINDS_MAX} kinds of records")
         found = Layout(_row_of(kinds), kinds, ranks)
         check_names(found.columns)
         return found
+
+    def columns_for(self, writer: Type) -> Type:
+        """Return the record whose fields a writer's must fit. Kinds with schemas share a column in any case."""
+        name = _kind_of(writer)
+        if "" in (name, *self.kinds) and self.kinds.keys() != {name}:
+            return unnumbered(self.row)
+        return self.kinds.get(name, _EMPTY)
 
     def rows(self, array: Any, writer: Type) -> Any:
         """Convert a struct column of a writer that this layout holds to `columns`, or raise `ValueError`."""

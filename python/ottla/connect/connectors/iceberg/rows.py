@@ -13,6 +13,7 @@ from msgspec.structs import replace
 
 from ottla._columns.arrow import array_of, struct_of
 from ottla._columns.cells import Budget, row_bytes
+from ottla._columns.column_names import COMPANION, substitute_name
 from ottla._columns.groups import gathered
 from ottla._schemas.keys import identity
 from ottla._schemas.registry.framing import SchemaId, framed, is_framed, split_id
@@ -21,9 +22,10 @@ from ottla.connect.api import DataError, Schema, SchemaType, SinkRecord
 from ottla.connect.connectors import upserts
 from ottla.connect.connectors.iceberg.columns import KAFKA_COLUMNS, KEY
 from ottla.connect.connectors.iceberg.config import IcebergConfig
+from ottla.connect.connectors.iceberg.fitting import Fitting, row_type_of
 from ottla.connect.connectors.iceberg.keys import Version
 from ottla.connect.connectors.iceberg.layout import Layout
-from ottla.connect.connectors.values import inferred_type, typed_rows
+from ottla.connect.connectors.values import typed_rows
 
 TIMESTAMP_MS_MAX: Final = 253_402_300_799_999
 """The end of the year 9999. A later or negative record timestamp becomes null."""
@@ -97,7 +99,7 @@ def change_of(record: SinkRecord, config: IcebergConfig) -> Change:
     if upsert and key is None:
         raise DataError("the record has no key, which an upsert needs: set one, as with the transform ValueToKey")
     if row is not None and schema is None and not isinstance(row, dict):
-        raise DataError(f"the value is a {type(row).__name__}, and a row needs an object: see the transform HoistField")
+        row = {"value": row}
     is_row = schema is None or schema.type is SchemaType.STRUCT
     if upsert and row and is_row and (omitted := config.placeholder.columns(row, schema)):
         return Change(record, key, row | dict.fromkeys(omitted), schema, omitted)
@@ -137,8 +139,21 @@ def assembled(parts: Sequence[Part], kafka: Sequence[Any], layout: Layout) -> Ro
     return Rows(pa.RecordBatch.from_arrays(arrays, [*columns.names, *KAFKA_COLUMNS.names]), layout)
 
 
-def converted(changes: Sequence[Change], layout: Layout, *, upsert: bool) -> tuple[Rows, Sequence[Change]]:
-    """Return the rows of changes, and the changes with the table's names for what they omit. May raise `DataError`."""
+class Converted(NamedTuple):
+    """The rows of changes.
+
+    Attributes:
+        changes: The changes, with the table's names for what they omit.
+        companions: The paths of the fields that have their first value in a companion column.
+    """
+
+    rows: Rows
+    changes: Sequence[Change]
+    companions: Sequence[str]
+
+
+def converted(changes: Sequence[Change], layout: Layout, *, upsert: bool, may_widen: bool = True) -> Converted:
+    """Convert changes, or raise `DataError`. Without `may_widen`, no existing column changes its type."""
     by_schema: dict[int, list[int]] = {}
     for at, change in enumerate(changes):
         if change.row is not None:
@@ -151,28 +166,50 @@ def converted(changes: Sequence[Change], layout: Layout, *, upsert: bool) -> tup
         pa.array([change.record.timestamp_ms for change in changes], pa.int64()),
         pa.array([list(origin.headers) for origin in origins], KAFKA_COLUMNS[4].type),
     ]
+    parts, companions, known = list[Part](), list[str](), layout
     try:
-        parts = [_part(changes, positions, upsert) for positions in by_schema.values()]
-        rows, named = assembled(parts, kafka, layout), list(changes)
+        for positions in by_schema.values():
+            fitting = Fitting(known.row, may_widen=may_widen)
+            parts.append(_part(changes, positions, known, fitting, upsert=upsert))
+            companions += fitting.companions
+            if len(parts) < len(by_schema):  # the next part must also fit the columns of this one
+                known = known.with_writer(parts[-1].writer, parts[-1].schema_id)
+        rows = assembled(parts, kafka, layout)
     except ValueError as error:
         raise DataError(str(error)) from None
+    named = list(changes)
     for part, positions in zip(parts, by_schema.values(), strict=True):
-        names = rows.layout.names_of(part.writer)
-        if any(old != new for old, new in names.items()):
-            for at in positions:
-                named[at] = named[at]._replace(omitted=[names[name] for name in named[at].omitted])
-    return rows, named
+        for at in (at for at in positions if named[at].omitted):
+            named[at] = named[at]._replace(omitted=_columns_of(named[at].omitted, part.writer, rows.layout))
+    return Converted(rows, named, companions)
 
 
-def _part(changes: Sequence[Change], positions: Sequence[int], upsert: bool) -> Part:
-    first, values, budget = changes[positions[0]], [changes[at].row for at in positions], Budget()
-    writer, rows = (inferred_type(values), values) if first.schema is None else typed_rows(values, first.schema)
-    data = first.record.consumed.value
-    data = framed(data, first.record.consumed.headers) if first.schema and isinstance(data, bytes) else b""
-    budget.spend(len(rows) * row_bytes(writer))
+def _columns_of(fields: Sequence[str], writer: Type, layout: Layout) -> list[str]:
+    """Return the columns that can have the values of these fields."""
+    names = layout.names_of(writer)
+    own = [names[field if field in names else substitute_name(field)] for field in fields]
+    return own + [name + COMPANION for name in own if name + COMPANION in layout.columns.names]
+
+
+def _part(
+    changes: Sequence[Change], positions: Sequence[int], layout: Layout, fitting: Fitting, *, upsert: bool
+) -> Part:
+    first = changes[positions[0]]
+    values = [changes[at].row for at in positions]
+    writer, rows = (row_type_of(values), values) if first.schema is None else typed_rows(values, first.schema)
+    writer, rows = fitting.fitted(writer, rows, layout.columns_for(writer))
+    (budget := Budget()).spend(len(rows) * row_bytes(writer))
     chosen = None if len(positions) == len(changes) else pa.array(positions, pa.uint64())
-    part = Part(chosen, array_of(rows, writer, budget), writer, split_id(data)[0] if is_framed(data) else None)
+    part = Part(chosen, array_of(rows, writer, budget), writer, _schema_id(first))
     return part if upsert or first.schema is None else marked(part)
+
+
+def _schema_id(change: Change) -> SchemaId | None:
+    consumed = change.record.consumed
+    if change.schema is None or not isinstance(consumed.value, bytes):
+        return None
+    data = framed(consumed.value, consumed.headers)
+    return split_id(data)[0] if is_framed(data) else None
 
 
 def with_earlier_values(batch: Any, changes: Sequence[Change], earlier: Any, moved: Mapping[Move, Any]) -> Any:

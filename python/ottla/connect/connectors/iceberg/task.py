@@ -16,6 +16,7 @@ from typing import Any, Final
 import pyarrow as pa
 from pyroaring import BitMap64
 
+from ottla._columns.column_names import COMPANION
 from ottla._common.table_marks import TableMark
 from ottla._native import RecordSlice
 from ottla._objects.store import ObjectMissing, StoreError, StoreRejected
@@ -263,7 +264,15 @@ class IcebergTask(TopicSinkTask[IcebergConfig]):
         except DataError as error:
             if middle := len(changes) // 2:
                 return self._add(changes[:middle]) and self._add(changes[middle:])
-            return self._reject(changes[0].record, error)
+            return self._add_without_widening(changes[0], error)
+        return True
+
+    def _add_without_widening(self, change: Change, error: DataError) -> bool:
+        """A wider type may not hold the stored values. What needs one then goes to a companion column."""
+        try:
+            self._buffer_rows([change], may_widen=False)
+        except DataError:
+            return self._reject(change.record, error)
         return True
 
     def _reject(self, record: SinkRecord, error: DataError) -> bool:
@@ -277,9 +286,10 @@ class IcebergTask(TopicSinkTask[IcebergConfig]):
         lasts = {(record.original_topic, record.original_partition): record for record in records}
         self._positions |= {last.origin: self.context.position_after(last) for last in lasts.values()}
 
-    def _buffer_rows(self, changes: Sequence[Change]) -> None:
+    def _buffer_rows(self, changes: Sequence[Change], *, may_widen: bool = True) -> None:
         """Buffer all changes, or raise `DataError` and change nothing."""
-        (batch, layout), changes = rows.converted(changes, self._layout, upsert=self.config.upsert)
+        made = rows.converted(changes, self._layout, upsert=self.config.upsert, may_widen=may_widen)
+        (batch, layout), changes = made.rows, made.changes
         self._check_widening(layout)
         if omitting := [change for change in changes if change.omitted]:
             part = layout.part({name for change in omitting for name in change.omitted})
@@ -293,6 +303,9 @@ class IcebergTask(TopicSinkTask[IcebergConfig]):
         self._buffer.add(Rows(batch, layout), deletions if self.config.upsert else None)
         self._records += len(changes)
         self._on_handled([change.record for change in changes])
+        for path in made.companions:
+            text = "%s: the column %r cannot hold some values of its field exactly. They are in %r, as JSON"
+            log.warning(text, self.table.files.location, path, path + COMPANION)
 
     def _check_widening(self, layout: Layout) -> None:
         """Raise `DataError` unless the new types hold every buffered and stored value exactly."""

@@ -143,7 +143,10 @@ class OpenSearchTask(SinkTask[OpenSearchConfig]):
         value = record.value | dict.fromkeys(omitted) if omitted else record.value
         source = document(value, None if self.config.is_compatible else record.value_schema)
         if not isinstance(source, dict):
-            raise DataError(f"A document is an object, and this record's value is of type {type(source).__name__}")
+            # Text or bytes with a schema are most likely a whole document that the converter has not parsed.
+            if self.config.is_compatible or (record.value_schema is not None and isinstance(value, str | bytes)):
+                raise DataError(f"A document is an object, and this record's value is of type {type(source).__name__}")
+            return {"value": source}
         return {name: part for name, part in source.items() if name not in omitted} if omitted else source
 
     def _action(self, record: SinkRecord, now_ms: int, omitted: Sequence[str] = ()) -> Action | None:
