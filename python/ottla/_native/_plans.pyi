@@ -8,9 +8,14 @@ from ottla._schemas.formats.plan import Node
 
 @final
 class PlanReader:
-    """Decodes with the first of `nodes`. `format` is `AVRO` or `PROTOBUF`."""
+    """Decodes with the first of `nodes`. `format` is `AVRO` or `PROTOBUF`.
 
-    def __new__(cls, format: str, nodes: Sequence[Node]) -> PlanReader: ...
+    `fallback` gets the data for which the plan raises `ValueError`, and returns the value or raises its own error.
+    """
+
+    def __new__(
+        cls, format: str, nodes: Sequence[Node], fallback: Callable[[bytes], Any] | None = None
+    ) -> PlanReader: ...
     def __call__(self, data: bytes, start: int = 0, /) -> Any:
         """Decode `data[start:]`, or raise a `ValueError` that names the field. It holds the GIL.
 

@@ -29,7 +29,7 @@ def from_shown(type_: Type) -> Convert | None:
         logical = LOGICAL[meant.connect_name]
         write: Convert = _with_scale if logical.base == "record" else writer_of(logical, meant.scale)
         if meant.kind == "decimal":
-            return lambda value: write(Decimal(value)) if type(value) in (int, Decimal) else value
+            return lambda value: write(Decimal(str(value))) if type(value) in (int, float, Decimal) else value
 
         def store(value: Any) -> Any:
             moment = parse_moment(meant.kind, value) if type(value) is str else value

@@ -177,6 +177,22 @@ def exact_json(data: bytes) -> Any:
         raise ValueError(f"the value is not JSON: {error}") from None
 
 
+def from_json(text: bytes | str) -> Any:
+    """Parse JSON, or raise `ValueError`. A fraction is a `Decimal`, unless a `float` has the same text."""
+    try:
+        return _decode_fractions(text)
+    except (msgspec.DecodeError, RecursionError, ArithmeticError) as error:
+        raise ValueError(f"the text is not JSON: {error}") from None
+
+
+def _fraction(text: str) -> float | Decimal:
+    number = float(text)
+    return number if _encode(number).decode() == text else Decimal(text)
+
+
+_decode_fractions: Final = msgspec.json.Decoder(float_hook=_fraction).decode
+
+
 def is_finite(value: Any) -> bool:
     """Return whether a value has no NaN and no infinity, for which the JSON encoders write null."""
     if isinstance(value, dict | list | tuple | set | frozenset):

@@ -183,7 +183,7 @@ def _deserializers(schemas: Schemas, topic: str, *, keys: bool) -> dict[str, Any
 
     def of_key(data: bytes) -> bytes:
         text = schemas.key_text(data)
-        return data if text is data else text if isinstance(schemas.read(data), str) else _Json(text)
+        return data if text is data else text if isinstance(schemas.shown(data), str) else _Json(text)
 
     return {"value_deserializer": _bounded(of_value), "key_deserializer": _bounded(of_key) if keys else None}
 

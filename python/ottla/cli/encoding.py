@@ -51,7 +51,12 @@ class LineEncoder:
             key = None if key is None else self._key(key)
         except ValueError as error:
             raise ValueError(f"in the key, {error}") from None
-        return key, None if value is None else self._value(value)
+        try:
+            return key, None if value is None else self._value(value)
+        except ValueError as error:
+            if value:
+                raise
+            raise ValueError(f"{error}. With --null-marker '', an empty value is a tombstone") from None
 
 
 def _writer(schemas: Schemas, schema_id: int | None) -> Callable[[bytes], bytes]:

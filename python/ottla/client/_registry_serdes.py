@@ -12,7 +12,7 @@ from ottla._native import SchemaReader
 from ottla._schemas.classes.adapters import adapter_of
 from ottla._schemas.classes.models import Model
 from ottla._schemas.formats.codec import Codec, Write
-from ottla._schemas.formats.plan import Source, reader_of
+from ottla._schemas.formats.plan import Source
 from ottla._schemas.logical import JSON_NAME
 from ottla._schemas.registry.framing import SchemaId, split_id, taking_ids, with_id
 from ottla._schemas.registry.history import is_reused
@@ -178,9 +178,9 @@ def _plain_reader(schemas: Schemas, text: str | None, id_: SchemaId, path: tuple
     written = codec.message_type(path)
     if (own := registered and registered.message_named(written.full_name)) is None:
         return codec.message_reader(path), None
-    from ottla._schemas.formats.protobuf_plans import Reading
+    from ottla._schemas.formats.protobuf_plans import message_reader
 
-    read = reader_of("PROTOBUF", Reading(written.file.pool).message(own))
+    read = message_reader(own, written.file.pool)
     return _reconciled(schemas, id_, written, own, read, checks_ranges=False)
 
 

@@ -163,8 +163,8 @@ def test_well_known_messages_are_plain_values() -> None:
     }
     with pytest.raises(ValueError, match=r"'extra\.fields' .* would be rounded"):
         codec.write({"extra": {"n": 2**53 + 1}})
-    with pytest.raises(ValueError, match="'day' is not a valid date"):
-        codec.read(b"\0" + library_class(codec)(day={"year": 2026, "month": 2, "day": 29}).SerializeToString())
+    no_date = {"year": 2026, "month": 2, "day": 29}
+    assert codec.read(b"\0" + library_class(codec)(day=no_date).SerializeToString())["day"] == no_date
 
 
 @pytest.mark.parametrize(

@@ -83,7 +83,7 @@ def reader(schemas: Callable[[], Schemas], plan: Plan) -> Callable[[bytes], Any]
     @lru_cache(PLANS_MAX)
     def registered(schema_id: Any, path: tuple[int, ...]) -> tuple[Any, Convert]:
         codec: Any = schemas().codec(schema_id)
-        return (codec.message_reader(path), plan(codec.type_at(path))) if path else (codec.read, plan(codec.type))
+        return (codec.message_reader(path), plan(codec.type_at(path))) if path else (codec.reader(), plan(codec.type))
 
     @lru_cache(PLANS_MAX)
     def embedded(schema: bytes) -> Convert:

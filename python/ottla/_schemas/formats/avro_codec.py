@@ -6,7 +6,7 @@ import json
 import re
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
-from functools import cached_property
+from functools import cached_property, partial
 from typing import Any, Final
 
 import fastavro
@@ -14,13 +14,13 @@ from msgspec import UNSET
 
 from ottla._native import PlanReader
 from ottla._schemas.classes.models import OBJECT
-from ottla._schemas.formats.avro_plans import Reading, Writing
+from ottla._schemas.formats.avro_plans import Misfit, Naming, OutOfRange, Reading, Writing
 from ottla._schemas.formats.avro_types import AVRO_LOGICAL, is_recursive, type_of_avro
 from ottla._schemas.formats.codec import Codec, Read, Write
-from ottla._schemas.formats.plan import PLAIN, Source, reader_of
+from ottla._schemas.formats.plan import PLAIN, Node, Source, reader_of
 from ottla._schemas.logical import DAY, JSON_NAME, nanoseconds_of
 from ottla._schemas.types import US, Field, Type, unscaled
-from ottla._schemas.values import Converter
+from ottla._schemas.values import Converter, same
 
 _WRITTEN: Final = {
     type_.kind: {"type": base, "logicalType": name}
@@ -76,17 +76,32 @@ class AvroCodec(Codec):
     @cached_property
     def read_branches(self) -> PlanReader:
         """Like `read` with `branches`. In a recursive type, which becomes JSON text, only records name their branch."""
-        return self._reader("records" if is_recursive(self.type) else "all")
+        return self._reader(self._branch_naming)
 
     def plan_of(self, indexes: bytes) -> PlanReader:
-        return self.read_branches
+        return self._lenient_plan
+
+    @cached_property
+    def _lenient_plan(self) -> PlanReader:
+        return reader_of("AVRO", self._plan(self._branch_naming, same))
+
+    @property
+    def _branch_naming(self) -> Naming:
+        return "records" if is_recursive(self.type) else "all"
+
+    @cached_property
+    def _read_for_json(self) -> Read:
+        return self._reader("json")
 
     def reader(self, *, names_records: bool = False) -> Read:
-        return self._reader("records") if names_records else self.read
+        return self._reader("records" if names_records else "alike", OutOfRange)
 
-    def _reader(self, naming: str) -> PlanReader:
+    def _reader(self, naming: Naming, misfit: Misfit = same) -> PlanReader:
+        return reader_of("AVRO", self._plan(naming, None), partial(self._plan, naming, misfit))
+
+    def _plan(self, naming: Naming, misfit: Misfit | None) -> Node:
         wanted, named = self._target
-        return reader_of("AVRO", Reading(self._named, named, naming).node(self._schema, wanted))
+        return Reading(self._named, named, naming, misfit).node(self._schema, wanted)
 
     def writer(self, prefix: bytes = b"", source: Source = PLAIN) -> Write:
         return source.writer("AVRO", Writing(self._named, source).node(self._schema), prefix)

@@ -6,23 +6,37 @@ Source: the Avro specification, "Schema Resolution". Where it leaves a choice, t
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from dataclasses import dataclass
 from functools import partial
 from sys import intern
-from typing import Any, Final
+from typing import Any, Final, Literal
+from uuid import UUID
 
 from msgspec import UNSET
 
 from ottla._common import fast_json
 from ottla._schemas.formats.avro_types import AVRO_LOGICAL
-from ottla._schemas.formats.plan import PLAIN, Node, Part, Source, calling
-from ottla._schemas.logical import JSON_NAME, nanoseconds_of
+from ottla._schemas.formats.plan import FROM_JSON, PLAIN, Node, Part, Source, calling, reader_of
+from ottla._schemas.logical import DAY, JSON_NAME, moment_of, nanoseconds_of
 from ottla._schemas.resolution import short_name
-from ottla._schemas.types import US
-from ottla._schemas.values import Branch, Convert
+from ottla._schemas.types import TIMES, US
+from ottla._schemas.values import Branch, Convert, from_json, to_json
 
 Named = Mapping[str, Any]
 """The definitions of the named types, as `fastavro.parse_schema` collects them."""
+
+Naming = Literal["alike", "records", "all", "json"]
+"""Which values name their branch of a union.
+
+- `alike`: a record, if another has the same field names. It becomes a `Branch`.
+- `records`: a record, if there is another. It becomes a `Branch`.
+- `all`: each value, as `(name, value)`.
+- `json`: as `alike`, and a scalar whose JSON would be written to another branch, as `{name: value}`.
+"""
+Misfit = Callable[[Any], Any]
+"""Returns what to read for a stored value that is no date, time or UUID in Python."""
 
 PROMOTIONS: Final = {
     "int": ("long", "double", "float"),
@@ -35,8 +49,16 @@ PROMOTIONS: Final = {
 _encode_json: Final = fast_json.encoder(allow_nan=False)
 """Writes a class's `dict[str, Any]`. It rejects what JSON lacks, which would be read as another type."""
 _NAMED: Final = ("record", "enum", "fixed")
+_NESTED: Final = ("record", "array", "map")
 _JSON_TYPES: Final[Mapping[str, Any]] = {"null": type(None), "boolean": bool, "array": list}
 _JSON_TYPES |= {"record": dict, "map": dict, "int": int, "long": int, "float": int | float, "double": int | float}  # type: ignore[misc,operator]
+
+
+@dataclass(frozen=True)
+class OutOfRange:
+    """The `Misfit` for a class, whose validation would take a bare number for seconds."""
+
+    stored: int | str
 
 
 def _defined(avro: Any, named: Named) -> Any:
@@ -156,13 +178,16 @@ class Reading:
     Args:
         written: The named types of the writer's schema.
         wanted: Those of the reader's schema.
-        naming: Which values name their branch of a union. `alike`: a record if another has the same field names.
-            `records`: a record if there is another. Both become a `Branch`. `all`: each becomes `(name, value)`.
+        naming: Which values name their branch of a union.
+        misfit: Without it, a date, a time or a UUID that Python cannot hold is an error.
         as_stored: Convert no logical types, because the values are skipped.
     """
 
-    def __init__(self, written: Named, wanted: Named, naming: str, *, as_stored: bool = False) -> None:
-        self._written, self._wanted, self._naming, self._as_stored = written, wanted, naming, as_stored
+    def __init__(
+        self, written: Named, wanted: Named, naming: Naming, misfit: Misfit | None = None, *, as_stored: bool = False
+    ) -> None:
+        self._written, self._wanted = written, wanted
+        self._naming, self._misfit, self._as_stored = naming, misfit, as_stored
         self._known: dict[tuple[str, str], Node] = {}
         self._skipping: Reading | None = self if as_stored else None
 
@@ -192,15 +217,33 @@ class Reading:
         return Node("union", [Part(resolved(one)) for one in _branches(writer, self._written)])
 
     def _namers(self, branches: list[Any]) -> dict[str, Convert]:
-        if self._naming == "all":
-            names = [_name(branch) for branch in branches if branch["type"] != "null"]
-            return {name: partial(_pair, name) for name in names if len(names) > 1}
-        records = [branch for branch in branches if branch["type"] == "record"]
-        if len(records) < 2:
+        """Return the functions that add the name of their branch to values, by that name."""
+        not_null = [branch for branch in branches if branch["type"] != "null"]
+        if len(not_null) < 2:
             return {}
-        fields = {r["name"]: frozenset(f["name"] for f in r["fields"] if self._naming == "alike") for r in records}
+        if self._naming == "all":
+            return {name: partial(_pair, name) for name in map(_name, not_null)}
+        records = [branch for branch in branches if branch["type"] == "record"]
+        namers: dict[str, Convert] = {name: partial(Branch.of, name) for name in self._named_records(records)}
+        if self._naming == "json":
+            rewrite = self._rewriter(not_null)
+            scalars = [_name(branch) for branch in not_null if branch["type"] not in _NESTED]
+            namers |= {name: partial(_named_unless_kept, name, rewrite) for name in scalars}
+        return namers
+
+    def _named_records(self, records: list[Any]) -> list[str]:
+        if self._naming == "records":
+            return [record["name"] for record in records] if len(records) > 1 else []
+        fields = {record["name"]: frozenset(field["name"] for field in record["fields"]) for record in records}
         counts = Counter(fields.values())
-        return {name: partial(Branch.of, name) for name, own in fields.items() if counts[own] > 1}
+        return [name for name, own in fields.items() if counts[own] > 1]
+
+    def _rewriter(self, branches: list[Any]) -> Convert:
+        """Return a function that writes a parsed JSON scalar to a union, and reads it again."""
+        scalars = [branch for branch in branches if branch["type"] not in _NESTED]
+        write = FROM_JSON.writer("AVRO", Writing(self._wanted, FROM_JSON).node(scalars), b"")
+        read = reader_of("AVRO", Reading(self._wanted, self._wanted, "alike").node(scalars, scalars))
+        return lambda value: read(write(value))
 
     def _matched(self, writer: Any, reader: Any) -> Node:
         base, wanted = writer["type"], reader["type"]
@@ -216,10 +259,17 @@ class Reading:
             return Node(wanted)
         if base in ("int", "long") and wanted in ("float", "double"):
             return calling(float, Node(base))
-        has_gained = "logicalType" not in writer and base in (wanted, "int")  # an int has the encoding of a long
-        kind, attributes = _scalar(
-            reader if has_gained and "logicalType" in reader else writer, as_stored=self._as_stored
-        )
+        is_stored_alike = base in (wanted, "int")  # an int has the encoding of a long
+        has_gained_logical_type = "logicalType" in reader and "logicalType" not in writer
+        return self._scalar(reader if is_stored_alike and has_gained_logical_type else writer)
+
+    def _scalar(self, avro: Any) -> Node:
+        kind, attributes = _scalar(avro, as_stored=self._as_stored)
+        if self._misfit is not None and kind in TIMES:
+            unit_ns = DAY if kind == "date" else attributes["unit_us"] * US
+            return calling(partial(_moment_or_misfit, kind, unit_ns, self._misfit), Node("long"))
+        if self._misfit is not None and kind == "uuid":
+            return calling(partial(_uuid_or_misfit, self._misfit), Node("string"))
         return Node(kind, **attributes)
 
     def _record(self, node: Node, writer: Any, reader: Any) -> None:
@@ -244,8 +294,31 @@ class Reading:
             data = PLAIN.writer("AVRO", writing.node(avro), b"")(writing.default(avro, field["default"]))
         except ValueError:
             return Node("fail", label="is missing, and its default in the reader's schema is invalid")
-        own = Reading(self._wanted, self._wanted, self._naming)
+        own = Reading(self._wanted, self._wanted, self._naming, self._misfit)
         return Node("default", [Part(own.node(avro, avro))], data=data)
+
+
+def _moment_or_misfit(kind: Any, unit_ns: int, misfit: Misfit, number: int) -> Any:
+    try:
+        return moment_of(kind, unit_ns, number)
+    except ValueError:
+        return misfit(number)
+
+
+def _uuid_or_misfit(misfit: Misfit, text: str) -> Any:
+    try:
+        return UUID(text)
+    except ValueError:
+        return misfit(text)
+
+
+def _named_unless_kept(name: str, rewrite: Convert, value: Any) -> Any:
+    """Name the branch of a value, unless its JSON alone is written to the union as the same value."""
+    with suppress(ValueError):
+        again = rewrite(from_json(text := to_json(value)))
+        if type(again) is type(value) and to_json(again) == text:
+            return value
+    return {name: value}
 
 
 def _pair(name: str, value: Any) -> tuple[str, Any]:

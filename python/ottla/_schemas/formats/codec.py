@@ -2,18 +2,23 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from copy import copy
 from functools import cached_property
 from typing import Any, ClassVar, Final, Protocol
 
+import msgspec
+
 from ottla._native import PlanReader
-from ottla._schemas.formats.plan import PLAIN, Source
+from ottla._schemas.formats.plan import FROM_JSON, PLAIN, Source
 from ottla._schemas.shown import from_shown, to_shown
-from ottla._schemas.types import Type
-from ottla._schemas.values import Convert, Converter, from_text, same
+from ottla._schemas.types import TIMES, Type
+from ottla._schemas.values import Convert, Converter, from_json, same, to_json
 
 FORMAT_NAMES: Final = {"AVRO": "Avro", "JSON": "JSON Schema", "PROTOBUF": "Protobuf"}
+_MIXED: Final = ("any", "union")
+_QUOTED: Final = (*TIMES, "bytes", "decimal", "uuid")
+"""The other kinds that JSON can hold as a string. A JSON Schema's codec reads them as text, which has no quotes."""
 Write = Callable[[Any], bytes]
 
 
@@ -24,6 +29,9 @@ class Read(Protocol):
 
 class Codec:
     """Reads and writes the payloads of one schema. Its functions raise `ValueError` for what does not fit it.
+
+    A date or a time that Python cannot hold is read and written as it is stored: as Avro's number, or as the fields of
+    its Protobuf message.
 
     Attributes:
         read: Decodes a payload.
@@ -59,6 +67,10 @@ class Codec:
         """Return the Protobuf file's version of a message, if it has one."""
         return None
 
+    def type_for_columns(self, names: Collection[str]) -> Type:
+        """Return the type as which the rows of a table with these columns are written."""
+        return self.type
+
     def type_of(self, payload: bytes) -> Type:
         """Return the type of a payload. A Protobuf schema can have several."""
         return self.type
@@ -78,19 +90,34 @@ class Codec:
         return self.read
 
     def plan_of(self, indexes: bytes) -> PlanReader:
-        """Return the plan of `read_branches` for Avro, or for the Protobuf message at a position in its file."""
+        """Return the plan of `read_branches` for Avro, or for the Protobuf message at a position in its file.
+
+        It has no second plan: each of its nodes for a date or a time keeps what Python cannot hold.
+        """
         raise NotImplementedError
 
     def reader(self, *, names_records: bool = False) -> Read:
-        """Return `read`. With `names_records`, each record of a union that has several is a `Branch`."""
+        """Return `read` for a class. With `names_records`, each record of a union that has several is a `Branch`."""
         return self.read
 
     def read_shown(self, payload: bytes) -> Any:
-        """Like `read`, but with the dates, times and decimals that Connect's logical types stand for."""
-        value, type_ = self.read_exactly(payload), self.type_of(payload)
+        """Read a value for `to_text`, whose result `write_text` encodes as the same value.
+
+        It has the dates, times and decimals that Connect's logical types stand for. A value names its branch or its
+        message, if its JSON alone would be written as another one.
+        """
+        value, type_ = self._read_for_json(payload), self.type_of(payload)
         if (key := id(type_)) not in self._to_shown:  # the codec keeps its types, whose hash is slow
             self._to_shown[key] = to_shown(type_)
-        return convert(value) if (convert := self._to_shown[key]) else value
+        if convert := self._to_shown[key]:
+            value = convert(value)
+        if type(value) is str and type_.kind in _MIXED:
+            return msgspec.Raw(to_json(value))  # without its quotes, it could be a number or malformed JSON
+        return value
+
+    @property
+    def _read_for_json(self) -> Read:
+        return self.read_exactly
 
     @cached_property
     def _to_shown(self) -> dict[int, Convert | None]:
@@ -114,7 +141,7 @@ class Codec:
 
     def write_text(self, text: bytes) -> bytes:
         """Encode a value that is given as JSON, or as plain text if the schema is a string."""
-        value = self.as_stored(from_text(text, self.type))
+        value = self.as_stored(self._parse(text))
         try:
             return self._write_parsed(value)
         except ValueError:
@@ -122,6 +149,12 @@ class Codec:
                 self.convert(value)  # names what was given, such as a misspelled field, before what is missing
             raise
 
+    def _parse(self, text: bytes) -> Any:
+        if self.type.kind in ("string", "enum"):
+            return text.decode()
+        is_string = self.format == "JSON" and self.type.kind in _QUOTED and not self.type.is_connect
+        return text.decode() if is_string and not text.startswith(b'"') else from_json(text)
+
     @cached_property
     def _write_parsed(self) -> Write:
-        return self.writer(source=Source(is_text=True, takes_zones=True))
+        return self.writer(source=FROM_JSON)

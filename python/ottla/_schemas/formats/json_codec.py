@@ -5,6 +5,7 @@ from __future__ import annotations
 import base64
 import json
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from decimal import Decimal
 from functools import cache, cached_property, partial
 from graphlib import TopologicalSorter
@@ -17,12 +18,12 @@ from referencing.jsonschema import DRAFT7, specification_with
 
 from ottla._common import fast_json
 from ottla._common.expressions import BACKTRACKS_MAX, check_total_cost
-from ottla._schemas.formats.codec import Codec, Write
+from ottla._schemas.formats.codec import Codec, Read, Write
 from ottla._schemas.formats.json_types import CONTENT_ENCODING, type_of_json_schema
 from ottla._schemas.formats.plan import PLAIN, Source
 from ottla._schemas.logical import nanoseconds_of
 from ottla._schemas.types import Type, unscaled
-from ottla._schemas.values import Converter, Mismatch, is_finite, mapped
+from ottla._schemas.values import Converter, Mismatch, from_json, is_finite, mapped
 
 DEPTH_MAX: Final = 100
 SUBSCHEMAS_MAX: Final = 20_000
@@ -224,6 +225,16 @@ class JsonCodec(Codec):
             return self._from_connect(value, cache(lambda: json.loads(data[start:], parse_float=Decimal)))
         except ValueError as error:
             raise _mismatch("the bytes do not match their", error) from None
+
+    @cached_property
+    def _read_for_json(self) -> Read:
+        return self.read if self.has_connect_types else self._read_all_digits
+
+    def _read_all_digits(self, data: bytes, start: int = 0, /) -> Any:
+        value = self.validated(data, start)
+        with suppress(ValueError):  # only `validated` takes such extensions of JSON as NaN
+            return from_json(data[start:])
+        return value
 
     def writer(self, prefix: bytes = b"", source: Source = PLAIN) -> Write:
         model, checked, loads = source.model, self._checked, fast_json.loads

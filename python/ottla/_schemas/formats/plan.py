@@ -7,7 +7,7 @@ from contextlib import suppress
 from datetime import date, datetime, time
 from decimal import Decimal
 from enum import Enum
-from functools import partial
+from functools import cache, partial
 from numbers import Integral, Real
 from sys import intern
 from typing import TYPE_CHECKING, Any, Final, Literal
@@ -97,8 +97,16 @@ def _flattened(root: Node) -> list[Node]:
     return [replace(node, parts=list(map(indexed, node.parts))) for node in nodes]  # `nodes` grows
 
 
-def reader_of(format: str, root: Node) -> PlanReader:
-    return PlanReader(format, _flattened(root))
+def reader_of(format: str, root: Node, lenient: Callable[[], Node] | None = None) -> PlanReader:
+    """Return the reader for a plan.
+
+    A schema accepts dates and times that Python cannot hold, and the native nodes reject them. `lenient` returns a
+    slower plan that keeps such values. It is derived at the first failure, and runs only for the records that fail.
+    """
+    if lenient is None:
+        return PlanReader(format, _flattened(root))
+    second = cache(lambda: reader_of(format, lenient()))
+    return PlanReader(format, _flattened(root), lambda data: second()(data))  # noqa: PLW0108  # not derived yet
 
 
 class Source(Struct, frozen=True):
@@ -108,11 +116,13 @@ class Source(Struct, frozen=True):
         model: Their class. Without it, records are dicts.
         is_text: They are parsed JSON, which has bytes in Base64.
         takes_zones: A `time` with a zone is written in UTC. Otherwise it is rejected, since it would be read as naive.
+        is_exact: A Protobuf date or time may have nanoseconds, or be the fields of its message. That is slower.
     """
 
     model: Model | None = None
     is_text: bool = False
     takes_zones: bool = False
+    is_exact: bool = False
 
     def writer(self, format: str, root: Node, prefix: bytes) -> PlanWriter:
         if self.model is None:
@@ -175,6 +185,7 @@ class Source(Struct, frozen=True):
 
 _CONVERTERS: Final[dict[str, Callable[[Any], Any]]] = {}
 PLAIN: Final = Source(takes_zones=True)
+FROM_JSON: Final = Source(is_text=True, takes_zones=True, is_exact=True)
 
 
 def _not_stored(convert: Convert, value: Any) -> Any:

@@ -4,24 +4,27 @@ from __future__ import annotations
 
 import base64
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
-from functools import cached_property, partial
+from functools import cache, cached_property, lru_cache, partial
 from typing import Any, Final
 
 from google.protobuf import descriptor_pb2
+from msgspec.structs import replace
 
 from ottla._native import PlanReader
 from ottla._schemas.classes.models import OBJECT
 from ottla._schemas.formats import protobuf_types
 from ottla._schemas.formats.codec import Codec, Read, Write
-from ottla._schemas.formats.plan import PLAIN, Source, reader_of
-from ottla._schemas.formats.protobuf import is_map, pool_of, read_indexes
-from ottla._schemas.formats.protobuf_imports import META
-from ottla._schemas.formats.protobuf_plans import Reading, Writing
+from ottla._schemas.formats.plan import FROM_JSON, PLAIN, Source, reader_of
+from ottla._schemas.formats.protobuf import is_map, pool_of, read_indexes, write_indexes
+from ottla._schemas.formats.protobuf_imports import META, built_in
+from ottla._schemas.formats.protobuf_plans import Reading, Writing, message_reader
 from ottla._schemas.formats.protobuf_types import MESSAGES, SCALARS, type_of_message
-from ottla._schemas.resolution import short_name
+from ottla._schemas.resolution import BRANCH, short_name
+from ottla._schemas.shown import from_shown
 from ottla._schemas.types import ANY, Type
+from ottla._schemas.values import Branch, Converter, from_json, same
 
 READERS_MAX: Final = 100
 """The limit for the message types of one file whose plans are kept."""
@@ -33,7 +36,9 @@ _NAME: Final = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
 
 
 class ProtobufCodec(Codec):
-    """A `.proto` file. A payload begins with the position of its message type. Values are written as the first one.
+    """A `.proto` file. A payload begins with the position of its message type.
+
+    A value is written as the first message, unless it is a `Branch` with the name of another. For JSON, see `path_for`.
 
     Args:
         texts: Base64 descriptors by name, in dependency order, with the main file last.
@@ -50,6 +55,20 @@ class ProtobufCodec(Codec):
         self._messages = [described[message.name] for message in files[-1].message_type]
         self._readers: dict[tuple[tuple[int, ...], bool], PlanReader] = {}
         self.read = partial(self._read, False)
+
+    @classmethod
+    def of_file(cls, file: Any) -> ProtobufCodec:
+        """Return the codec for the descriptor of a file that `protoc` has compiled."""
+        texts: dict[str, str] = {}
+
+        def add(one: Any) -> None:
+            for imported in one.dependencies:
+                if imported.name not in texts and built_in(imported.name) is None:
+                    add(imported)
+            texts[one.name] = base64.b64encode(one.serialized_pb).decode()
+
+        add(file)
+        return cls(texts)
 
     def message_type(self, path: Sequence[int]) -> Any:
         """Return the descriptor at a position in the file, or raise `ValueError`."""
@@ -99,12 +118,16 @@ class ProtobufCodec(Codec):
         if (read := self._readers.get((path, is_exact))) is None:
             if len(self._readers) >= READERS_MAX:
                 self._readers.clear()
-            root = Reading(is_exact=is_exact).message(self.message_type(path))
-            read = self._readers[path, is_exact] = reader_of("PROTOBUF", root)
+            read = self._readers[path, is_exact] = message_reader(self.message_type(path), is_exact=is_exact)
         return read
 
     def plan_of(self, indexes: bytes) -> PlanReader:
-        return self.message_reader(read_indexes(indexes)[0], is_exact=True)
+        return self._lenient_plan(read_indexes(indexes)[0])
+
+    @cached_property
+    def _lenient_plan(self) -> Callable[[tuple[int, ...]], PlanReader]:
+        reading = partial(Reading, is_exact=True, is_lenient=True)
+        return lru_cache(READERS_MAX)(lambda path: reader_of("PROTOBUF", reading().message(self.message_type(path))))
 
     @cached_property
     def read_exactly(self) -> Read:
@@ -114,24 +137,146 @@ class ProtobufCodec(Codec):
         path, size = read_indexes(data[start : start + 200])
         return self.message_reader(path, is_exact=is_exact)(data, start + size)
 
-    def writer(self, prefix: bytes = b"", source: Source = PLAIN) -> Write:
-        root = Writing(source).message(self.message_type((0,)), source.model.type if source.model else None)
-        write = source.writer("PROTOBUF", root, prefix + b"\0")
+    @cached_property
+    def _paths(self) -> dict[str, tuple[int, ...]]:
+        """The positions of all messages by their full names, outer ones first."""
+        found = {}
+        queue = [((index,), message) for index, message in enumerate(self._messages)]
+        for path, message in queue:  # grows
+            if not message.GetOptions().map_entry:
+                found[message.full_name] = path
+                queue += [((*path, index), inner) for index, inner in enumerate(message.nested_types)]
+        return found
 
-        def explained(value: Any) -> bytes:
+    def path_named(self, name: str) -> tuple[int, ...] | None:
+        """Return the position of a message by its full name, or else by its name without a package."""
+        if name in self._paths:
+            return self._paths[name]
+        return next((path for full_name, path in self._paths.items() if short_name(full_name) == name), None)
+
+    def path_for(self, names: Collection[str]) -> tuple[int, ...]:
+        """Return the position of the message that fields with these names stand for.
+
+        That is the first message of the file, if it has them all. Otherwise it is the first with exactly these fields,
+        or else the only one that has them all. If none has them, it is the first message again, which will reject them.
+
+        Raises:
+            ValueError: Several messages have them all, and more.
+        """
+        if all(name in self.message_type((0,)).fields_by_name for name in names):
+            return (0,)
+        return self._other_path_for(frozenset(names))
+
+    @cached_property
+    def _other_path_for(self) -> Callable[[frozenset[str]], tuple[int, ...]]:
+        return lru_cache(READERS_MAX)(self._search)
+
+    def _search(self, names: frozenset[str]) -> tuple[int, ...]:
+        fields = {name: set(self.message_type(path).fields_by_name) for name, path in self._paths.items()}
+        candidates = [name for name, own in fields.items() if own >= names]
+        if exact := [name for name in candidates if fields[name] == names]:
+            return self._paths[exact[0]]
+        if len(candidates) > 1:
+            first, second, *_ = candidates
+            raise ValueError(
+                f'both {first} and {second} have these fields: name the message, as {{"{first}": {{...}}}}'
+            )
+        return self._paths[candidates[0]] if candidates else (0,)
+
+    def type_for_columns(self, names: Collection[str]) -> Type:
+        if BRANCH in names and BRANCH not in self.message_type((0,)).fields_by_name:
+            messages = (self.type_at((index,)) for index in range(len(self._messages)))
+            return Type("union", parts=tuple(messages), wire="union")
+        # A table has further columns, such as `_key`, and a message may have got further fields since.
+        fields = {field for path in self._paths.values() for field in self.message_type(path).fields_by_name.keys()}  # noqa: SIM118
+        path = self.path_for(fields.intersection(names))
+        return self.type if path == (0,) else Type("union", parts=(self.type_at(path),), wire="union")
+
+    def read_shown(self, payload: bytes) -> Any:
+        value, path = super().read_shown(payload), read_indexes(payload)[0]
+        if path == (0,) or self.path_for(value) == path:
+            return value
+        return Branch.of(self.message_type(path).full_name, value)
+
+    def write_text(self, text: bytes) -> bytes:
+        path, value = self._message_of(from_json(text))
+        return self._text_writer(path)(value)
+
+    def _message_of(self, value: Any) -> tuple[tuple[int, ...], Any]:
+        """Return the position and the fields of the message in parsed JSON, which may be `{name: fields}`."""
+        if not isinstance(value, dict):
+            return (0,), value
+        if len(value) == 1:
+            ((name, fields),) = value.items()
+            is_field = name in self.message_type(self.path_for(value)).fields_by_name
+            if not is_field and (path := self.path_named(name)):
+                return path, fields
+        return self.path_for(value), value
+
+    @cached_property
+    def _text_writer(self) -> Callable[[tuple[int, ...]], Write]:
+        return lru_cache(READERS_MAX)(self._new_text_writer)
+
+    def _new_text_writer(self, path: tuple[int, ...]) -> Write:
+        type_ = self.type_at(path)
+        to_stored = from_shown(type_) or same
+        write = self.dict_writer(path, b"", FROM_JSON)
+
+        def write_parsed(value: Any) -> bytes:
+            try:
+                return write(to_stored(value))
+            except ValueError:
+                Converter(type_)(value)  # names what was given, such as a misspelled field, before what is missing
+                raise
+
+        return write_parsed
+
+    def writer(self, prefix: bytes = b"", source: Source = PLAIN) -> Write:
+        if source.model is not None:
+            return self._message_writer(prefix, source, (0,))
+        first = self.dict_writer((0,), prefix, source)
+
+        @lru_cache(READERS_MAX)
+        def writer_of(name: str) -> Write:
+            path = self.path_named(name)
+            return first if path is None else self.dict_writer(path, prefix, source)
+
+        return lambda value: writer_of(value.name)(value) if type(value) is Branch else first(value)
+
+    def _message_writer(self, prefix: bytes, source: Source, path: tuple[int, ...]) -> Write:
+        root = Writing(source).message(self.message_type(path), source.model.type if source.model else None)
+        return source.writer("PROTOBUF", root, prefix + write_indexes(path))
+
+    def dict_writer(self, path: tuple[int, ...], prefix: bytes = b"", source: Source = PLAIN) -> Write:
+        """Return the writer for one message. A second plan takes the rare times for which the first has no form."""
+        write = self._message_writer(prefix, source, path)
+        exact = cache(partial(self._message_writer, prefix, replace(source, is_exact=True), path))
+
+        def write_dict(value: Any) -> bytes:
             try:
                 return write(value)
             except ValueError as error:
-                found, type_ = re.search(r"'([\w.]+)' is null, which is not allowed", str(error)), self.type
-                for name in found[1].split(".") if found else ():
-                    fields = (type_.parts[0] if type_.parts else type_).fields
-                    type_ = next((field.type for field in fields if field.name == name), ANY)
-                if found and type_.parts:
-                    problem = "has a null element, which Protobuf cannot hold. Avro and JSON Schema can"
-                    raise ValueError(f"the field {found[1]!r} {problem}") from None
-                raise
+                with suppress(ValueError):
+                    return exact()(value)
+                raise _explained(error, self.type_at(path)) from None
 
-        return write if source.model else explained
+        return write_dict
+
+
+def _explained(error: ValueError, message: Type) -> ValueError:
+    """Return a clearer error for a null in a list or a map, where the field itself may be null."""
+    found = re.search(r"'([\w.]+)' is null, which is not allowed", str(error))
+    if found is None:
+        return error
+    type_ = message
+    for name in found[1].split("."):
+        record = type_.parts[0] if type_.parts else type_
+        type_ = next((field.type for field in record.fields if field.name == name), ANY)
+    if not type_.parts:
+        return error
+    return ValueError(
+        f"the field {found[1]!r} has a null element, which Protobuf cannot hold. Avro and JSON Schema can"
+    )
 
 
 def to_protobuf(type_: Type) -> str:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from contextlib import suppress
-from datetime import time
+from datetime import date, datetime, time
 from functools import partial
 from sys import intern
 from typing import Any, Final
@@ -13,11 +13,12 @@ import msgspec
 from google.protobuf import descriptor_pb2
 from msgspec import UNSET
 
-from ottla._schemas.formats.plan import Node, Part, Source, calling
+from ottla._native import PlanReader
+from ottla._schemas.formats.plan import Node, Part, Source, calling, reader_of
 from ottla._schemas.formats.protobuf import is_map
 from ottla._schemas.formats.protobuf_types import JSON_MESSAGES, MESSAGES, WRAPPERS
-from ottla._schemas.logical import moment_of, nanoseconds_of, with_nanos
-from ottla._schemas.types import US, Type
+from ottla._schemas.logical import Nanos, moment_of, nanoseconds_of, with_nanos
+from ottla._schemas.types import TIMES, US, Kind, Type
 from ottla._schemas.values import Convert, Converter, key_text
 
 _FIELD: Final = descriptor_pb2.FieldDescriptorProto
@@ -60,21 +61,37 @@ def _to_value(value: Any) -> dict[str, Any]:
     return _to_value(msgspec.to_builtins(value))
 
 
-def _from_clock(fields: Mapping[str, int]) -> Any:
-    """Convert a `Timestamp` or a `TimeOfDay`."""
-    microseconds, rest = divmod(fields["nanos"], US)
+def _from_moment(kind: Kind, keeps_nanos: bool, fields: dict[str, int]) -> Any:
+    """Convert a `Date`, a `TimeOfDay` or a `Timestamp`. One that Python cannot hold stays the fields of its message.
+
+    `Date` allows 0 for its year, month and day, and `TimeOfDay` allows 24:00:00 and leap seconds.
+    """
+    microseconds, rest = divmod(fields.get("nanos", 0), US)
     if not 0 <= microseconds < 10**6:
-        raise ValueError(f"{fields['nanos']} ns is not a fraction of a second")
-    if "hours" in fields:
-        return with_nanos(time(fields["hours"], fields["minutes"], fields["seconds"], microseconds), rest)
-    return with_nanos(moment_of("timestamp", US, fields["seconds"] * 10**6 + microseconds), rest)
+        return fields
+    try:
+        if kind == "date":
+            return date(fields["year"], fields["month"], fields["day"])
+        if kind == "time":
+            moment = time(fields["hours"], fields["minutes"], fields["seconds"], microseconds)
+        else:
+            moment = moment_of("timestamp", US, fields["seconds"] * 10**6 + microseconds)
+    except ValueError:
+        return fields
+    return with_nanos(moment, rest) if keeps_nanos else moment
 
 
-def _to_clock(convert: Convert, value: Any) -> dict[str, int]:
-    seconds, nanos = divmod(nanoseconds_of(moment := convert(value)), 10**9)
-    if isinstance(moment, time):
-        return {"hours": seconds // 3600, "minutes": seconds // 60 % 60, "seconds": seconds % 60, "nanos": nanos}
-    return {"seconds": seconds, "nanos": nanos}
+def _to_moment(convert: Convert, value: Any) -> Mapping[str, int]:
+    """Return the fields of a `Date`, a `TimeOfDay` or a `Timestamp`. This is the inverse of `_from_moment`."""
+    if isinstance(value, Mapping):
+        return value
+    moment = value if isinstance(value, Nanos) else convert(value)
+    seconds, nanos = divmod(nanoseconds_of(moment), 10**9)
+    if isinstance(moment, datetime):
+        return {"seconds": seconds, "nanos": nanos}
+    if isinstance(moment, date):
+        return {"year": moment.year, "month": moment.month, "day": moment.day}
+    return {"hours": seconds // 3600, "minutes": seconds // 60 % 60, "seconds": seconds % 60, "nanos": nanos}
 
 
 def _unwrapping(name: str) -> tuple[Convert, Convert] | None:
@@ -100,17 +117,27 @@ def _by_number(message: Any) -> list[Any]:
     return sorted(message.fields, key=lambda field: field.number)
 
 
-class Reading:
-    """Derives the nodes for reading.
+def message_reader(message: Any, written: Any = None, *, is_exact: bool = False) -> PlanReader:
+    """Return the reader for a message's descriptor.
 
     Args:
+        message: The descriptor.
         written: The writer's descriptor pool, if it has another version. An integer is read as its writer's type, since
             Protobuf's own rule would truncate one that was widened.
         is_exact: Times keep their nanoseconds, which is slower.
     """
 
-    def __init__(self, written: Any = None, *, is_exact: bool = False) -> None:
-        self._written, self._is_exact = written, is_exact
+    def plan(*, is_lenient: bool) -> Node:
+        return Reading(written, is_exact=is_exact, is_lenient=is_lenient).message(message)
+
+    return reader_of("PROTOBUF", plan(is_lenient=False), partial(plan, is_lenient=True))
+
+
+class Reading:
+    """Derives the nodes for `message_reader`. With `is_lenient`, Python converts all dates and times."""
+
+    def __init__(self, written: Any = None, *, is_exact: bool = False, is_lenient: bool = False) -> None:
+        self._written, self._is_exact, self._is_lenient = written, is_exact, is_lenient
         self._known: dict[str, Node] = {}
         self._queue: list[tuple[Node, Any]] = []
 
@@ -138,10 +165,12 @@ class Reading:
         if field.message_type is None:
             kind, encoding = _SCALARS[self._stored_type(field)]
             return Node(kind, encoding=encoding)
-        if _LOGICAL.get(name := field.message_type.full_name) in ("time", "timestamp") and self._is_exact:
-            return calling(_from_clock, self._declared(field.message_type))
-        if name in _LOGICAL:
-            return Node(_LOGICAL[name])
+        name = field.message_type.full_name
+        if (logical := _LOGICAL.get(name)) is not None:
+            needs_nanos = self._is_exact and logical in ("time", "timestamp")
+            if needs_nanos or (self._is_lenient and logical in TIMES):
+                return calling(partial(_from_moment, logical, self._is_exact), self._declared(field.message_type))
+            return Node(logical)
         node = self._declared(field.message_type)
         return calling(functions[0], node) if (functions := _unwrapping(name)) else node
 
@@ -200,10 +229,11 @@ class Writing:
         if field.message_type is None:
             return source.node(_SCALARS[field.type][0], encoding=_SCALARS[field.type][1])
         kind = _LOGICAL.get(name := field.message_type.full_name)
-        if kind == "decimal" and own is not None and own.precision:  # more places would not fit the field's column
-            return source.node(kind, f"a decimal with at most {own.scale} places", scale=own.scale)
-        if kind in ("time", "timestamp") and source.is_text:  # which may have nanoseconds
-            return calling(partial(_to_clock, Converter(Type(kind))), self.message(field.message_type))
+        if kind == "decimal" and own is not None and own.precision:  # more digits would not fit the field's column
+            label = f"a decimal with at most {own.scale} places and {own.precision} digits"
+            return source.node(kind, label, scale=own.scale, precision=own.precision)
+        if kind in TIMES and source.is_exact:
+            return calling(partial(_to_moment, Converter(Type(kind))), self.message(field.message_type))
         if kind is not None:
             return source.node(kind)
         if functions := _unwrapping(name):

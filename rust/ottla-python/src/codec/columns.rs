@@ -54,7 +54,7 @@ pub fn read_columns(
     budget_bytes: usize,
     is_strict: bool,
 ) -> PyResult<(Option<ColumnBuffers>, usize)> {
-    let (py, plan) = (column.py(), reader.map(|reader| &reader.get().0));
+    let (py, plan) = (column.py(), reader.map(|reader| &reader.get().plan));
     let source = match plan {
         Some(plan) if plan.is_avro => Source::Avro(plan.without_objects()),
         Some(plan) => Source::Protobuf(plan.without_objects()),
@@ -176,7 +176,7 @@ impl ColumnBuffers {
             (Some(Deferred::Json(text)), _) => Ok(PyBytes::new(py, text).into_any()),
             (Some(Deferred::Default), _) => Ok(library(py)?.unset.bind(py).clone()),
             (Some(Deferred::Encoded { node, bits, bytes }), Some(reader)) => {
-                let plan = &reader.get().0;
+                let plan = &reader.get().plan;
                 let build = build::Objects(py, plan.library);
                 let value = if plan.is_avro {
                     avro::read_node(&plan.nodes, &build, *node, bytes)

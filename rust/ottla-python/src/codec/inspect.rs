@@ -1,6 +1,6 @@
 //! Takes Python objects apart, for the writers of both formats.
 
-use ottla_codec::calendar::{DAY_US, EPOCH_DAYS};
+use ottla_codec::calendar::{self, DAY_US, EPOCH_DAYS};
 use ottla_codec::decimal::Digits;
 use ottla_codec::{Fault, Kind, Node, Part, Problem, fail};
 use pyo3::exceptions::PyException;
@@ -134,7 +134,9 @@ impl Library {
                     .ok()?;
                 let days_us = attribute(&since, intern!(py, "days"))? * DAY_US;
                 let seconds_us = attribute(&since, intern!(py, "seconds"))? * 1_000_000;
-                Some(days_us + seconds_us + attribute(&since, intern!(py, "microseconds"))?)
+                let micros = days_us + seconds_us + attribute(&since, intern!(py, "microseconds"))?;
+                // With a zone, `datetime.max` can be after the year 9999 in UTC, so that no class could read it.
+                calendar::timestamp(micros, true).map(|_| micros)
             }
             _ => None,
         }

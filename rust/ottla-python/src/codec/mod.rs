@@ -184,27 +184,42 @@ impl Plan {
 }
 
 #[pyclass(frozen, module = "ottla._native")]
-pub struct PlanReader(Plan);
+pub struct PlanReader {
+    plan: Plan,
+    fallback: Option<Object>,
+}
 
 impl PlanReader {
     #[inline]
     fn read<'py>(&self, py: Python<'py>, data: &[u8]) -> PyResult<Bound<'py, PyAny>> {
-        let (plan, build) = (&self.0, build::Objects(py, self.0.library));
+        let (plan, build) = (&self.plan, build::Objects(py, self.plan.library));
         let read = if plan.is_avro {
             ottla_codec::avro::read
         } else {
             ottla_codec::protobuf::read
         };
-        read(&plan.nodes, &build, data).map_err(|fault| plan.error(py, "the bytes do not match their", *fault))
+        read(&plan.nodes, &build, data).or_else(|fault| self.after_fault(py, data, *fault))
+    }
+
+    #[cold]
+    fn after_fault<'py>(&self, py: Python<'py>, data: &[u8], fault: Fault<Cause>) -> PyResult<Bound<'py, PyAny>> {
+        let error = self.plan.error(py, "the bytes do not match their", fault);
+        match &self.fallback {
+            Some(fallback) if error.is_instance_of::<PyValueError>(py) => {
+                call(fallback.bind(py), [PyBytes::new(py, data).as_any()])
+            }
+            _ => Err(error),
+        }
     }
 }
 
 #[pymethods]
 impl PlanReader {
     #[new]
+    #[pyo3(signature = (format, nodes, fallback = None))]
     #[allow(clippy::needless_pass_by_value)] // PyO3 requires this signature
-    fn new(py: Python<'_>, format: &str, nodes: Vec<Bound<'_, PyAny>>) -> PyResult<Self> {
-        Plan::new(py, format, &nodes).map(Self)
+    fn new(py: Python<'_>, format: &str, nodes: Vec<Bound<'_, PyAny>>, fallback: Option<Object>) -> PyResult<Self> {
+        Plan::new(py, format, &nodes).map(|plan| Self { plan, fallback })
     }
 
     #[pyo3(signature = (data, start = 0, /))]
@@ -218,7 +233,8 @@ impl PlanReader {
 
     #[allow(clippy::needless_pass_by_value)] // PyO3 requires this signature
     fn __traverse__(&self, visit: PyVisit<'_>) -> Result<(), PyTraverseError> {
-        self.0.traverse(&visit)
+        visit.call(&self.fallback)?;
+        self.plan.traverse(&visit)
     }
 }
 

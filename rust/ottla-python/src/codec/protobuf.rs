@@ -195,6 +195,10 @@ fn scalar(node: &Node<Object>, library: &Library, value: &Value<'_>, out: &mut V
             let digits = library
                 .digits(value)
                 .filter(|digits| node.scale.is_none_or(|scale| digits.fits(scale)))?;
+            if let (Some(scale), Some(most)) = (node.scale, node.precision) {
+                // The message keeps the value's own scale, but a column has that of the schema.
+                (library.digits(value)?.rescaled(scale)?.precision() <= most).then_some(())?;
+            }
             let unscaled = digits.unscaled();
             put_tag(out, 1, wire::LENGTH);
             put_varint(out, unscaled.len() as u64);
