@@ -6,11 +6,12 @@ An adapter is derived once for each writer's schema, and touches only the fields
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from datetime import timedelta
+from datetime import date, timedelta
 from functools import partial
 from typing import Any, Final
 
 import msgspec
+from msgspec.structs import replace
 
 from ottla._schemas.classes.models import DURATION, Model
 from ottla._schemas.logical import LOGICAL, NANOSECONDS, logical_type, moment_of, reader_of
@@ -35,6 +36,22 @@ def adapter_of(written: Type, model: Model, format: str, numbers: Subjects) -> C
     """Return the conversion for the values of a writer's type, or None if they need none. It raises `ValueError`."""
     convert = _Adapters(model, format, numbers).of(written, model.type)
     return convert and partial(_within, "", convert)
+
+
+def with_written_names(written: Type, wanted: Type, numbers: Subjects) -> Type:
+    """Return a class's type in which each renamed Protobuf field has the name that the writer uses as an alias."""
+    if written.kind == wanted.kind and wanted.kind in ("array", "map"):
+        return replace(wanted, parts=(with_written_names(written.parts[0], wanted.parts[0], numbers),))
+    if written.kind != "record" or wanted.kind != "record":
+        return wanted
+    sources = _renamed(written, wanted, numbers) | {field.name: field for field in written.fields}
+    fields = []
+    for field in wanted.fields:
+        if (source := sources.get(field.name)) is not None:
+            aliases = () if source.name == field.name else (source.name,)
+            field = replace(field, type=with_written_names(source.type, field.type, numbers), aliases=aliases)
+        fields.append(field)
+    return replace(wanted, fields=tuple(fields))
 
 
 def _within(name: str, convert: Convert, value: Any) -> Any:
@@ -167,6 +184,8 @@ class _Adapters:
 
     def _scalar(self, written: Type, wanted: Type) -> Convert | None:
         meant, logical = logical_type(written), LOGICAL.get(written.connect_name) or NANOSECONDS.get(written.logical)
+        if (written.kind, written.wire, wanted.kind) == ("date", "message", "record"):
+            return _date_fields
         if wanted.connect_name == DURATION and written.kind in ("int", "long"):  # a bare number would be seconds
             unit_ns = _DURATION_UNITS_NS.get(written.connect_name) or (meant.kind == "time" and meant.unit_ns)
             return (lambda number: timedelta(microseconds=number * unit_ns // US)) if unit_ns else None
@@ -182,6 +201,11 @@ class _Adapters:
         if meant.kind == "decimal" and wanted.kind in ("decimal", "double", "long"):
             return _then(reader_of(logical, meant.scale), _CASTS.get((meant.kind, wanted.kind)))
         return None
+
+
+def _date_fields(value: Any) -> Any:
+    """Give a class with `year`, `month` and `day` a `google.type.Date`. One that is no whole date has them already."""
+    return {"year": value.year, "month": value.month, "day": value.day} if isinstance(value, date) else value
 
 
 def _is_named(wanted: Type, record: Type) -> bool:

@@ -18,7 +18,7 @@ import msgspec
 from msgspec import inspect
 
 from ottla._native import InstanceBuilder
-from ottla._schemas.classes.pydantic_models import PydanticType
+from ottla._schemas.classes.pydantic_models import PydanticType, needs_pydantic
 from ottla._schemas.formats.json_types import type_of_json_schema
 from ottla._schemas.types import Type
 
@@ -53,34 +53,48 @@ class Model:
         self.to_json: Callable[[Any], bytes]
         self.from_json: Callable[[bytes], Any]
         self._classes: dict[type, Attributes] = {}
-        self._pydantic = own = PydanticType(kind) if hasattr(kind, "__pydantic_core_schema__") else None
-        self.is_direct, self.parses_json = own is None or own.is_plain, own is not None and own.parses_json
-        if own is None:
-            self._document = msgspec.json.schema(kind)
-            _add_time_formats(inspect.type_info(kind), self._document, self._document.get("$defs", {}), set())
-            parts = _parts(inspect.type_info(kind), {})
-            for info in parts.values():
-                if isinstance(info, inspect.StructType | inspect.DataclassType):
-                    self._classes[getattr(info.cls, "__origin__", info.cls)] = _attributes(info)
-            convert = _converter(kind, has_maps=any(hasattr(info, "key_type") for info in parts.values()))
-            style = "dataclass" if dataclasses.is_dataclass(kind) else "struct"
-            self.from_plain = _builder(kind, style, _scalar_fields(kind), convert)
-            self.to_json, self.from_json = msgspec.json.Encoder().encode, msgspec.json.Decoder(kind).decode
-            return
+        self._pydantic = PydanticType(kind) if needs_pydantic(kind) else None
+        self.is_direct, self.parses_json = True, False
+        if self._pydantic is None:
+            self._use_msgspec()
+        else:
+            self._use_pydantic(self._pydantic)
+
+    def _use_msgspec(self) -> None:
+        kind, info = self.kind, inspect.type_info(self.kind)
+        self._document = msgspec.json.schema(kind)
+        _add_time_formats(info, self._document, self._document.get("$defs", {}), set())
+        parts = _parts(info, {}).values()
+        for part in parts:
+            if isinstance(part, inspect.StructType | inspect.DataclassType):
+                self._classes[getattr(part.cls, "__origin__", part.cls)] = _attributes(part)
+        convert = _converter(kind, has_maps=any(hasattr(part, "key_type") for part in parts))
+        style = "dataclass" if dataclasses.is_dataclass(kind) else "struct"
+        self.from_plain = _builder(kind, style, _scalar_fields(kind), convert)
+        self.to_json = msgspec.json.Encoder().encode
+        self.from_json = msgspec.json.Decoder(kind).decode
+
+    def _use_pydantic(self, own: PydanticType) -> None:
+        self.is_direct, self.parses_json = own.is_plain, own.parses_json
         self._document, self._classes = own.json_schema(), own.classes()
-        validate, to_json = own.validator.validate_python, own.serializer.to_json
         self.plain = partial(self.plain, enc_hook=import_module("pydantic_core").to_jsonable_python)
-        validate = partial(validate, strict=False) if own.is_strict else validate  # a keyword costs 10 %
-        self.from_plain = _builder(kind, "pydantic", own.scalar_fields(), validate)
-        self.from_json = own.validator.validate_json
-        self.to_json = lambda value: to_json(value, by_alias=True, warnings="error", round_trip=own.parses_json)
+        validate, self.from_json = own.validator.validate_python, own.validator.validate_json
+        if own.is_strict:  # a keyword costs 10 %
+            validate = partial(validate, strict=False)
+        if own.is_strict and own.ignores_fields:
+            self.from_json = partial(self.from_json, strict=False)
+        self.from_plain = _builder(self.kind, "pydantic", own.scalar_fields(), validate)
+        options = {"by_alias": True, "warnings": "error", "round_trip": own.parses_json}
+        self.to_json = partial(own.serializer.to_json, **options)
+        self._dump = partial(own.serializer.to_python, **options)
+        if not own.is_plain:
+            self.to_json = _read_back_once(self.name, self.to_json, self.from_json)
+            self._dump = _read_back_once(self.name, self._dump, self.from_plain)
 
     def prepare(self, value: Any) -> Any:
         """Check an instance, and apply the serializers of its class, if it has any."""
         self.check(value)
-        if self._pydantic is None or self.is_direct:
-            return value
-        return self._pydantic.serializer.to_python(value, by_alias=True, warnings="error", round_trip=self.parses_json)
+        return value if self.is_direct else self._dump(value)
 
     def dumped(self, value: Any) -> Any:
         """Return an instance as dicts, lists and scalars."""
@@ -184,6 +198,32 @@ class Model:
             if "properties" in node:
                 node.setdefault("additionalProperties", False)
         return json.dumps({"$schema": _DIALECT} | root | ({"$defs": definitions} if definitions else {}))
+
+
+def _read_back_once(name: str, dump: Callable[[Any], Any], load: Callable[[Any], Any]) -> Callable[[Any], Any]:
+    """Return `dump`, which raises `ValueError` until `load` has accepted one of its results.
+
+    A class with its own serializers or with excluded fields may be unable to read anything that it writes. Only running
+    it shows that, and validating every value would double the cost.
+    """
+    is_readable = False
+
+    def checked(value: Any) -> Any:
+        nonlocal is_readable
+        if not is_readable:
+            try:
+                load(dump(value))  # a validator may change what it gets, so the caller gets another dump
+            except import_module("pydantic").ValidationError as error:
+                first = error.errors()[0]
+                field = ".".join(map(str, first["loc"]))
+                raise ValueError(
+                    f"{name} cannot read what it writes: the field {field!r}: {first['msg']}. Give an excluded field "
+                    "a default, and a field with a serializer a validator that reverses it"
+                ) from None
+            is_readable = True
+        return dump(value)
+
+    return checked
 
 
 def _builder(
