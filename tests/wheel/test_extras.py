@@ -145,7 +145,8 @@ KERBEROS_CLIENT = "from ottla.client import Admin; Admin('k:1', security_protoco
 TABLES_SYNC = "ottla tables sync t --location table --until-end -b {servers}"
 EXTRAS = {
     "arrow": Extra(
-        "_columns.records _columns.arrow _columns.builder _columns.decode _columns.groups sql.decoded",
+        "_columns.records _columns.arrow _columns.builder _columns.decode _columns.groups "
+        "_columns.declared _columns.encode _columns.marks client._producer.arrow sql.decoded",
         python("import ottla; ottla.scan('t', servers='{servers}').to_arrow()"),
         program("arrow_columns.py"),
     ),

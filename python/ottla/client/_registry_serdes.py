@@ -37,7 +37,15 @@ class ForTopic:
 
 
 class Serializer:
-    """Writes with one schema. Its subject is given, or follows from the topic, or else is the name of the class."""
+    """Writes with one schema. Its subject is given, or follows from the topic, or else is the name of the class.
+
+    Attributes:
+        model: The `Model` of its class, or a class from `protoc`. It is None for dicts.
+        format: The format of the class's schema.
+    """
+
+    model: Any = None
+    format: str | None = None
 
     def __init__(
         self, schemas: Schemas, subject: str | None, name: str | None, register: Register | None, writer: Writer
@@ -108,7 +116,9 @@ def _deserializer(schemas: Schemas, reader: Reader) -> Deserialize:
         size, prefix = start, data[:start]
         return readers.get(prefix) or _kept(readers, prefix, (prefix, *reader(schema_id, path)))
 
-    return taking_ids(SchemaReader(find))
+    deserialize = taking_ids(SchemaReader(find))
+    vars(deserialize)["schemas"] = schemas  # for `Consumer.arrow`
+    return deserialize
 
 
 def is_class(schema: Any) -> bool:
@@ -140,11 +150,14 @@ def class_functions(
     schemas: Schemas, kind: str, model: Any, text: str, subject: str | None, auto_register: bool
 ) -> Functions:
     """Like `functions`, for the result of `text_for`."""
-    if not isinstance(model, Model):
-        return _generated(schemas, model, subject, auto_register)
-    register = _registering(schemas, text, kind, auto_register)
-    serializer = Serializer(schemas, subject, model.name, register, _writer(Source(model)))
-    return serializer, _deserializer(schemas, partial(_class_reader, schemas, model))
+    if isinstance(model, Model):
+        register = _registering(schemas, text, kind, auto_register)
+        serializer = Serializer(schemas, subject, model.name, register, _writer(Source(model)))
+        deserialize = _deserializer(schemas, partial(_class_reader, schemas, model))
+    else:
+        serializer, deserialize = _generated(schemas, model, subject, auto_register)
+    serializer.model, serializer.format = model, kind
+    return serializer, deserialize
 
 
 def _registering(schemas: Schemas, text: str, kind: str, auto_register: bool) -> Register:

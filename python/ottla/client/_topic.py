@@ -13,6 +13,7 @@ from ottla.client._topic_serdes import (
     captured_key_serde,
     change_serde,
     key_serde_of,
+    model_of,
     row_type,
     serde_of,
 )
@@ -127,7 +128,11 @@ class Topic(str, Generic[K, V]):
         value, _, format, _ = self._declared
         if row_type(value) is not None or subject_for(self) in self.schemas():
             return True, None
-        return False, value if format == "json" and isinstance(value, type) and value.__module__ != "builtins" else None
+        if format != "json" or isinstance(value, Serde):
+            return False, None
+        from ottla._schemas.resolution import flattened, has_columns
+
+        return False, value if has_columns(flattened(model_of(value).type)) else None
 
     def schemas(self) -> dict[str, tuple[str, str]]:
         """Return what a producer would register: by subject, the schema's type, such as `"AVRO"`, and its text."""

@@ -62,6 +62,8 @@ class Binder:
 
     def __init__(self, connect: Connect) -> None:
         self._connect = connect
+        self.registry: Connect = _required(connect)
+        """Returns one cache of the registry, for values that have a schema id and no serde."""
         self._bound: dict[TopicSerde[Any], Serde[Any]] = {}
 
     @classmethod

@@ -18,13 +18,15 @@ import pyarrow as pa
 import pyarrow.compute as pc
 from msgspec.structs import replace
 
-from ottla._columns.arrow import arrow_type, type_of_arrow, values_of
+from ottla._columns.arrow import arrow_type, values_of
 from ottla._columns.cells import Budget, TooLarge, Undeclared
 from ottla._columns.column_names import METADATA, RAW, column_names
+from ottla._columns.declared import Columns, Declared, cast
 from ottla._columns.decode import decode
 from ottla._columns.extension import grafted
 from ottla._columns.groups import by_schema, gathered, with_ids, writer_types
 from ottla._columns.inference import inferred
+from ottla._columns.marks import marked_field
 from ottla._columns.records import record_batch
 from ottla._columns.sampling import sampled, widened_for_json
 from ottla._columns.widening import may_need_widening
@@ -154,7 +156,7 @@ class Rows:
         schemas: The registry, if there is one.
         sample: Returns a few batches of the topic's records with values.
         records: Yields all records. It is called only if the topic may have several kinds of records.
-        columns: An Arrow schema that replaces the columns of the value.
+        declared: Replaces the columns of the value.
 
     Raises:
         RegistryUnavailable: The registry does not respond.
@@ -167,7 +169,7 @@ class Rows:
         schemas: Schemas | None,
         sample: list[Any],
         records: Batches,
-        columns: Any = None,
+        declared: Declared | None = None,
     ) -> None:
         self._topic, self._records, self._sample = topic, records, sample
         values = [value for batch in sample for value in with_ids(batch).to_pylist()]
@@ -178,18 +180,18 @@ class Rows:
                 self._extend(values)
         except RegistryUnavailable as error:
             raise self._unavailable(sample[0], error) if sample else error from None
-        self._set_columns(columns)
+        self._declared = declared
+        self._set_columns(None if declared is None else declared.fitted(topic, sample, schemas))
 
-    def _set_columns(self, columns: Any) -> None:
-        if columns is not None:
-            self._type = type_of_arrow(pa.struct(columns))
-        else:
-            self._type = _with_usable_names(self._type)
+    def _set_columns(self, columns: Columns | None) -> None:
+        self._chosen = columns
+        self._type = _with_usable_names(self._type) if columns is None else columns.type
         self._is_inferred = columns is None
         fields = row_type(self._type).fields
-        names = [field.name for field in fields]
-        self._fields = dict(zip(column_names(names) if columns is None else names, fields, strict=True))
-        self._columns = columns or pa.schema([(name, arrow_type(f.type)) for name, f in self._fields.items()])
+        names = column_names([field.name for field in fields]) if columns is None else columns.schema.names
+        self._fields = dict(zip(names, fields, strict=True))
+        inferred_columns = (marked_field(name, field.type) for name, field in self._fields.items())
+        self._columns = pa.schema(list(inferred_columns)) if columns is None else columns.schema
 
     def _find_type(self, values: list[bytes]) -> tuple[Type, Callable[..., Any]]:
         """Also return the function that decodes values without a schema id, like `decode` without its codec."""
@@ -279,7 +281,9 @@ class Rows:
     @property
     def may_change(self) -> bool:
         """Whether a valid record can need other columns."""
-        if not self._is_inferred or self._decode_plain is _decode_whole:
+        if self._declared is not None:
+            return self._declared.is_class
+        if self._decode_plain is _decode_whole:
             return False
         is_binary = any(part.wire in ("record", "message") for part in branches_of(self._type))
         return not is_binary or may_need_widening(self._type)
@@ -289,9 +293,10 @@ class Rows:
         if not self.may_change:
             return None
         other = copy(self)
-        if not other._extend(with_ids(batch).drop_null().to_pylist()):
-            return None
-        other._set_columns(None)
+        if self._declared is not None and self._chosen is not None:
+            other._set_columns(self._declared.widened_for(batch, self._chosen, self._schemas))
+        elif other._extend(with_ids(batch).drop_null().to_pylist()):
+            other._set_columns(None)
         return None if other._columns == self._columns else other
 
     def rows_of(
@@ -366,7 +371,7 @@ class Rows:
         if names or "_value" not in schema.names:
             strict = self._is_inferred and len(names) == len(self._fields)
             rows = self._values(with_ids(batch), set(names.values()), strict=strict)
-            columns = {name: _cast(rows[field], schema.field(name)) for name, field in names.items()}
+            columns = {name: cast(rows[field], schema.field(name)) for name, field in names.items()}
         for name in schema.names:
             if name not in columns:
                 columns[name] = self._keys(batch) if name == "_key" else batch[(METADATA | RAW)[name]]
@@ -563,13 +568,6 @@ def _gathered(parts: list[tuple[Any, Any]], length: int, reader: Type, names: An
     return {f.name: gathered([(at, rows[f.name]) for at, rows in parts], length, arrow_type(f.type)) for f in fields}
 
 
-def _cast(column: Any, field: Any) -> Any:
-    try:
-        return column if column.type == field.type else column.cast(field.type)
-    except pa.ArrowException as error:
-        raise ValueError(f"the field {field.name!r} does not fit its column: {error}") from None
-
-
 def _texts(columns: Any, type_: Type) -> list[bytes]:
     values = {field.name: values_of(columns[field.name], field.type) for field in row_type(type_).fields}
     if not has_columns(type_):
@@ -584,11 +582,11 @@ class Decoding:
         self,
         source: str,
         records: Callable[[], Iterator[Any]],
-        schemas: Schemas,
-        columns: Any,
+        schemas: Schemas | None,
+        declared: Declared | None,
         bad_records: Callable[[], BadRecords],
     ) -> None:
-        self._source, self._records, self._schemas, self._columns = source, records, schemas, columns
+        self._source, self._records, self._schemas, self._declared = source, records, schemas, declared
         self._bad_records = bad_records
         bad_records()  # checks its arguments
 
@@ -597,11 +595,11 @@ class Decoding:
         topic, sample = self._source, sample_of(self._records())
         if "/" in topic or Path(topic).is_dir():  # the records name their topic
             topic = sample[0].schema.metadata[b"topic"].decode() if sample else Path(topic).name
-        return Rows(topic, self._schemas, sample, self._records, self._columns)
+        return Rows(topic, self._schemas, sample, self._records, self._declared)
 
     @property
     def schema(self) -> Any:
-        return self._rows.schema(METADATA if self._columns is None else ())
+        return self._rows.schema(METADATA if self._declared is None else self._declared.of_record)
 
     def read(self, held_bytes: float | None = None) -> tuple[Any, Iterator[Any]]:
         """Return the schema and the batches. The first `held_bytes` are decoded at once, and may widen the schema."""

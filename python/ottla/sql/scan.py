@@ -12,9 +12,8 @@ from collections.abc import Collection, Iterable, Iterator, Mapping
 from datetime import datetime
 from functools import partial
 from pathlib import Path
-from typing import Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from ottla._columns.arrow_schema import arrow_schema
 from ottla._columns.records import BATCH_RECORDS, load_pyarrow, record_batch
 from ottla._common.topic_partition import TopicPartition
 from ottla._native import FetchedRecords, RecordSlice
@@ -31,6 +30,10 @@ from ottla.offline.index_files import (
 from ottla.offline.journal import UNREPLAYED, has_unreplayed_journal
 from ottla.offline.segment import OVERHEAD_BYTES, base_offset_of
 from ottla.sql.scan_range import Bound, TimeRange, offset_of
+
+if TYPE_CHECKING:
+    from ottla._columns.declared import Declared
+    from ottla._schemas.registry.lookup import Schemas
 
 META_PROPERTIES: Final = "meta.properties"
 READ_BYTES: Final = 8 * 1024 * 1024
@@ -74,15 +77,15 @@ class Scan:
                 raise TypeError(f"{name}={bound!r}: it must be an offset, a datetime, or offsets by partition")
         self._source, self._from, self._to = source, from_, to
         self._times = TimeRange.of(from_, to)
-        self._partitions, self._value_schema = partitions, arrow_schema(schema)
+        self._partitions, self._declared = partitions, _declared(schema)
         self._read_committed, self._client = read_committed, client
 
     @property
     def schema(self) -> Any:
         """The columns, as a `pyarrow.Schema`."""
-        return (
-            record_batch(RecordSlice([])).schema.remove_metadata() if self._value_schema is None else self._value_schema
-        )
+        if self._declared is None:
+            return record_batch(RecordSlice([])).schema.remove_metadata()
+        return self._declared.schema(self._declared.columns(None))
 
     def __arrow_c_stream__(self, requested_schema: object = None) -> object:
         return self.reader().__arrow_c_stream__(requested_schema)
@@ -121,7 +124,17 @@ class Scan:
             chunks = self._from_brokers(self._source)
         for records in map(self._times.select, chunks):
             if records:
-                yield record_batch(records, self._value_schema)
+                yield self._batch(record_batch(records))
+
+    def _batch(self, raw: Any) -> Any:
+        if self._declared is None:
+            return raw
+        try:
+            return self._declared.decode(raw, self._declared.columns(None), None)
+        except ValueError as error:
+            topic, offsets = raw.schema.metadata[b"topic"].decode(), raw["offset"]
+            where = f"{topic}, from offset {offsets[0]} to {offsets[-1]}"
+            raise ValueError(f"{where}: a value is no JSON object of this schema: {error}") from error
 
     def _choose(self, indexes: Iterable[int]) -> list[int]:
         """Return the partitions to read in order, given those of the source."""
@@ -232,6 +245,15 @@ class Scan:
                 position, offset = position + size_bytes, max(offset, fetched.next_offset)
 
 
+def _declared(schema: Any, *, with_record: bool = False) -> Declared | None:
+    if schema is None:
+        return None
+    load_pyarrow()
+    from ottla._columns.declared import Declared
+
+    return Declared(schema, with_record=with_record)
+
+
 def _partition_directories(path: Path) -> dict[TopicPartition, Path]:
     """Return the partition directories for a path, or an empty dict if there are none.
 
@@ -339,27 +361,21 @@ def _whole_batches(data: bytes) -> int:
 
 
 class DecodedScan(Scan):
-    """A `Scan` whose values are decoded through a schema registry."""
+    """A `Scan` whose values are decoded through a schema registry, or as the JSON of a `Topic`'s class."""
 
     def __init__(
         self,
         records: Scan,
-        registry: str | None,
-        config: Mapping[str, object] | None,
+        schemas: Schemas | None,
+        declared: Declared | None,
         on_decode_error: OnDecodeError,
         dead_letter_topic: str | None,
     ) -> None:
         load_pyarrow()
-        from ottla._schemas.registry.lookup import Schemas
-        from ottla.client.lowlevel import load_client_config
         from ottla.sql.decoded import BadRecords, Decoding
 
-        connection = load_client_config(records._client.get("client_config"))
-        service = connection.require_registry(registry, servers=records._client.get("servers"))
-        schemas = Schemas(service.url, config) if config else Schemas(service.url, service.settings, note=service.note)
-        columns, records._value_schema = records._value_schema, None
         bad_records = partial(BadRecords, on_decode_error, dead_letter_topic, records._client)
-        self._decoding = Decoding(str(records._source), records.batches, schemas, columns, bad_records)
+        self._decoding = Decoding(str(records._source), records.batches, schemas, declared, bad_records)
 
     @property
     def schema(self) -> Any:
@@ -404,7 +420,7 @@ def scan(
     `pl.DataFrame(ottla.scan("orders", servers="localhost:9092", from_=yesterday))`.
 
     Args:
-        source: A topic's name, or a `Topic`, which implies `registry` or `schema`, to read from brokers.
+        source: A topic's name, or a `Topic`, whose values are then decoded, to read from brokers.
             Or a path, to read files without a broker: `data/orders-0` is one
             partition, and `data/orders` the whole topic. Or a bucket's URL and a tiered or diskless topic, such as
             `s3://bucket/prefix/orders`, which also needs no broker.
@@ -414,8 +430,9 @@ def scan(
             each partition is still read to its end.
         partitions: The indexes of the partitions to read. Defaults to all.
         schema: A pyarrow or Polars schema, a dict such as `{"price": float}`, a pydantic model, a dataclass, a msgspec
-            `Struct` or a `TypedDict`. The values must then be JSON objects, whose fields become the columns. A
-            `datetime` is read as UTC; dates, decimals and UUIDs stay text.
+            `Struct` or a `TypedDict`. Its fields become the columns. Without `registry`, the values must be JSON
+            objects, and a `Decimal` without limits is text. A schema or a dict may also name the columns `_partition`,
+            `_offset`, `_timestamp`, `_key` and `_headers`.
             By default the columns are key, value, offset, timestamp, partition and headers.
         read_committed: Whether to skip aborted transactions and stop before the first open one.
         registry: True for the connection file's schema registry, or a URL. Values are then decoded (extra `schemas`).
@@ -435,23 +452,25 @@ def scan(
         TypeError: `from_`, `to` or `schema` has an unsupported type.
         ValueError: An argument for the registry is invalid.
     """
+    json_class = None
     if isinstance(source, str) and hasattr(source, "_columns"):  # a `Topic`, whose module would slow the import down
-        has_ids, kind = source._columns
-        source, schema = str(source), kind if schema is None else schema
+        has_ids, json_class = source._columns
+        source = str(source)
         registry = has_ids if registry is None else registry
-    records = Scan(
-        source,
-        from_=from_,
-        to=to,
-        partitions=partitions,
-        schema=schema,
-        read_committed=read_committed,
-        **client,
-    )
-    if not registry:
+    create = partial(Scan, source, from_=from_, to=to, partitions=partitions, read_committed=read_committed, **client)
+    if not registry and json_class is None:
         if registry_config or on_decode_error != "raise" or dead_letter_topic:
             raise ValueError("registry_config, on_decode_error and dead_letter_topic need registry=")
-        return records
-    return DecodedScan(
-        records, None if registry is True else registry, registry_config, on_decode_error, dead_letter_topic
-    )
+        return create(schema=schema)
+    declared = _declared(json_class, with_record=True) if schema is None else _declared(schema)
+    schemas = _registry(registry, registry_config, client) if registry else None
+    return DecodedScan(create(), schemas, declared, on_decode_error, dead_letter_topic)
+
+
+def _registry(registry: str | bool, config: Mapping[str, object] | None, client: Mapping[str, Any]) -> Schemas:
+    from ottla._schemas.registry.lookup import Schemas
+    from ottla.client.lowlevel import load_client_config
+
+    url = registry if isinstance(registry, str) else None
+    service = load_client_config(client.get("client_config")).require_registry(url, servers=client.get("servers"))
+    return Schemas(service.url, config) if config else Schemas(service.url, service.settings, note=service.note)

@@ -128,7 +128,7 @@ def test_unscannable_input_is_reported(broker: EmbeddedBroker, data_dir: Path) -
 
 
 def test_polars_takes_batches_without_pyarrow(broker: EmbeddedBroker, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("ottla._columns.records._HAS_PYARROW", False)
+    monkeypatch.setattr("ottla.client._consumer.arrow._HAS_PYARROW", False)
     with Consumer(broker.bootstrap_servers, auto_offset_reset="earliest") as consumer:
         consumer.assign([TopicPartition("sales", 1)])
         batch = next(consumer.arrow())

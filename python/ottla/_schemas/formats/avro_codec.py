@@ -83,7 +83,9 @@ class AvroCodec(Codec):
 
     @cached_property
     def _lenient_plan(self) -> PlanReader:
-        return reader_of("AVRO", self._plan(self._branch_naming, same))
+        wanted, named = self._target
+        reading = Reading(self._named, named, self._branch_naming, same, for_columns=True)
+        return reader_of("AVRO", reading.node(self._schema, wanted))
 
     @property
     def _branch_naming(self) -> Naming:

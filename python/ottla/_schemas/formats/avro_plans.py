@@ -180,14 +180,23 @@ class Reading:
         wanted: Those of the reader's schema.
         naming: Which values name their branch of a union.
         misfit: Without it, a date, a time or a UUID that Python cannot hold is an error.
+        for_columns: Read a UUID as the text that its column holds.
         as_stored: Convert no logical types, because the values are skipped.
     """
 
     def __init__(
-        self, written: Named, wanted: Named, naming: Naming, misfit: Misfit | None = None, *, as_stored: bool = False
+        self,
+        written: Named,
+        wanted: Named,
+        naming: Naming,
+        misfit: Misfit | None = None,
+        *,
+        for_columns: bool = False,
+        as_stored: bool = False,
     ) -> None:
         self._written, self._wanted = written, wanted
-        self._naming, self._misfit, self._as_stored = naming, misfit, as_stored
+        self._naming, self._misfit = naming, misfit
+        self._for_columns, self._as_stored = for_columns, as_stored
         self._known: dict[tuple[str, str], Node] = {}
         self._skipping: Reading | None = self if as_stored else None
 
@@ -268,7 +277,9 @@ class Reading:
         if self._misfit is not None and kind in TIMES:
             unit_ns = DAY if kind == "date" else attributes["unit_us"] * US
             return calling(partial(_moment_or_misfit, kind, unit_ns, self._misfit), Node("long"))
-        if self._misfit is not None and kind == "uuid":
+        if kind == "uuid" and self._for_columns:
+            return Node("string")
+        if kind == "uuid" and self._misfit is not None:
             return calling(partial(_uuid_or_misfit, self._misfit), Node("string"))
         return Node(kind, **attributes)
 

@@ -356,23 +356,28 @@ class Consumer(ConsumerBase, DecodingClient, Generic[K, V]):
         """Iterate indefinitely over Arrow record batches, each of one topic.
 
         Args:
-            schema: The columns of JSON object values, in any form that `ottla.scan` takes. `on_decode_error` applies
-                to values that do not fit. By default the columns are the fields of the records.
+            schema: The columns of the values, in any form that `ottla.scan` takes, such as the class of a `Topic`. The
+                values may be JSON objects, or in any format of the schema registry. `on_decode_error` applies to those
+                that do not fit. By default nothing is decoded, and the columns are the fields of the records.
             max_records: Maximum rows per batch.
 
         Returns:
             An async iterator of `pyarrow.RecordBatch`. Without pyarrow it yields `RecordSlice`, which Polars accepts.
-        """
-        from ottla._columns.arrow_schema import arrow_schema
-        from ottla._columns.records import longest_valid
 
-        schema = arrow_schema(schema)
+        Raises:
+            TypeError: `schema` is not supported.
+            DecodeError: During iteration, for a value that does not fit, with `on_decode_error="raise"`.
+            ConnectionError: During iteration, if the schema registry is unavailable.
+        """
+        from ottla.client._consumer.arrow import converter, longest_valid
+
+        convert = converter(schema, self._decoder)
 
         async def poll() -> Any:
             if not (raw := await self.poll_raw(max_records=max_records)):
                 return None
             try:
-                batch, rest, error = longest_valid(raw, schema)
+                batch, rest, error = longest_valid(raw, convert)
             except BaseException:
                 with self._lock:
                     self._subscription.put_back(raw.records())

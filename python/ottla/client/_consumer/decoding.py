@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import traceback
 from collections.abc import Callable, Iterable, Mapping
+from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Literal, Self
 
 from ottla._common.callbacks import check_plain
@@ -20,6 +21,7 @@ from ottla.client._topic_serdes import Binder
 from ottla.errors import ErrorCode, InvalidRecordError
 
 if TYPE_CHECKING:
+    from ottla._schemas.registry.lookup import Schemas
     from ottla.client._producer.producer import Producer
 
 OnDecodeError = Literal["raise", "skip", "dead_letter"]
@@ -35,6 +37,19 @@ class DecodeError(InvalidRecordError):
     def __init__(self, record: ConsumerRecord, message: str) -> None:
         super().__init__(ErrorCode.INVALID_RECORD, message)
         self.record: ConsumerRecord = record
+
+
+@dataclass(frozen=True)
+class ValueSource:
+    """What a consumer knows about the values of a topic, without reading one.
+
+    Attributes:
+        schemas: Returns the registry for values with a schema id. It is None if the topic is declared without ids.
+        format: The format in which the topic is declared, if it has a registry.
+    """
+
+    schemas: Callable[[], Schemas] | None
+    format: str | None = None
 
 
 class Decoder:
@@ -55,6 +70,7 @@ class Decoder:
         self._given = key, value
         self._own: Deserializers = key, value, takes_ids(key), takes_ids(value)
         self._typed: dict[str, Deserializers] = {}
+        self._declared: dict[str, Topic[Any, Any]] = {}
         self._bind = Binder.of(client._registry)
         self._on_error, self._dead_letter_topic, self._client = on_error, dead_letter_topic, client
         self._producer: Producer | None = None
@@ -83,6 +99,18 @@ class Decoder:
             elif not keeps_types and topic not in seen:
                 typed.pop(topic, None)
         self._typed, self.is_needed = typed, bool(typed) or any(self._own)
+        self._declared = {name: topic for name, topic in (self._declared | seen).items() if name in typed}
+
+    def source_of(self, topic: str) -> ValueSource:
+        """Return where the schemas of a topic's values are: with its serde, or else in the connection's registry."""
+        declared = self._declared.get(topic) if topic in self._typed else None
+        if declared is None:
+            own = getattr(self._own[1], "schemas", None)
+            return ValueSource(self._bind.registry if own is None else lambda: own)
+        serializer: Any = self._bind(declared.value_serde).serialize
+        if hasattr(serializer, "for_topic"):
+            return ValueSource(lambda: serializer.schemas, serializer.format)
+        return ValueSource(None if declared._declared[2] == "json" else self._bind.registry)
 
     def decode(
         self, records: list[ConsumerRecord]

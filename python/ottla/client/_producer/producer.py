@@ -17,7 +17,7 @@ import anyio
 from ottla._native import Delivery, RecordAccumulator
 from ottla._schemas.registry.pending import SchemaPending
 from ottla.client._configuration import PRODUCER, accepts_config
-from ottla.client._deferred import wait_for_schema
+from ottla.client._deferred import call_with_schemas, wait_for_schema
 from ottla.client._network.network import ClosedClient
 from ottla.client._network.signal import checkpoint, is_blocking
 from ottla.client._network.thread import log
@@ -448,8 +448,12 @@ class Producer(ProducerBase, Generic[K, V]):
             source = chain(first := list(islice(source, 1)), source)
             if not (first and isinstance(first[0], ProducerRecord)):  # each of those may have a `Topic`
                 return await self._send_all(source, topic)
+        return await self._serialize_all(source, topic)
+
+    async def _serialize_all(self, source: Iterator[Any], topic: Any, earlier: Deliveries | None = None) -> Deliveries:
+        serializers = self._open_by_topic()
         held: list[tuple[Any, SchemaPending]] = []
-        deliveries = await self._send_all(serializers.records(source, topic, held), topic)
+        deliveries = await self._send_all(serializers.records(source, topic, held), topic, earlier)
         while held:
             record, pending = held.pop()
             await wait_for_schema(pending)
@@ -501,11 +505,17 @@ class Producer(ProducerBase, Generic[K, V]):
             KafkaError: As for `send_many`.
             TypeError: The column for the records' timestamps has neither timestamps nor integers.
         """
-        from ottla.client._producer.arrow import producer_records
+        from ottla._columns.records import load_pyarrow
 
-        if type(topic) is Topic:
-            return await self.send_many(producer_records(data, topic), topic=topic)
-        return await self._send_all(producer_records(data, topic), topic)
+        load_pyarrow()
+        from ottla.client._producer.arrow import TableRecords, batches_of
+
+        records_of = TableRecords(topic, self._open_by_topic().of(topic).serdes)
+        send = self._serialize_all if type(topic) is Topic else self._send_all
+        deliveries = Deliveries(self._waits)
+        for batch in batches_of(data):
+            await send(iter(await call_with_schemas(records_of, batch)), topic, deliveries)
+        return deliveries
 
     async def _prepare(self, rejection: str, topic: str, partition: int | None) -> None:
         """Resolve the reason why the accumulator did not accept a record, or raise `KafkaError`."""

@@ -11,6 +11,7 @@ from ottla._schemas.registry.framing import without_ids
 from ottla._schemas.registry.pending import DEFERS, SchemaPending
 from ottla._schemas.registry.subjects import subject_for
 from ottla.client._records import Headers, ProducerRecord
+from ottla.client._serde import Serde
 from ottla.client._topic import Topic
 from ottla.client._topic_serdes import CACHED_MAX, Binder, TopicSerde
 
@@ -19,6 +20,9 @@ Serializer = Callable[[Any], bytes | None]
 
 class Serializers:
     """The two serializers, each of which may be absent."""
+
+    serdes: tuple[Serde[Any], Serde[Any]] | None = None
+    """Those of a `Topic`'s keys and values."""
 
     def __init__(self, key: Serializer | None, value: Serializer | None) -> None:
         for function in key, value:
@@ -60,7 +64,7 @@ class TopicSerializers(Serializers):
     def __init__(self, topic: Topic[Any, Any], bind: Binder) -> None:
         keys, values = bind(topic.key_serde, repr(topic)), bind(topic.value_serde, repr(topic))
         super().__init__(keys.serialize, values.serialize)
-        self.topic = topic
+        self.topic, self.serdes = topic, (keys, values)
         self._write_key, self._write_value = keys.serializer_for(topic, is_key=True), values.serializer_for(topic)
         self._has_text_keys = isinstance(keys, TopicSerde) and keys.scalar is str
 

@@ -70,7 +70,16 @@ def test_every_form_gives_the_same_columns(broker: Any) -> None:
         assert table.to_pylist() == [dict(list(row.items())[:columns])], schema
 
 
-@pytest.mark.parametrize(("schema", "text"), [(Model, "field 'place'"), ("item", "pass a pyarrow or Polars schema")])
+def test_a_dict_field_is_a_map(broker: Any) -> None:
+    with Producer(broker.bootstrap_servers) as producer:
+        producer.send("rows", b'{"item": "tea", "price": null, "tags": [], "place": {"city": "Prague"}}')
+    table = ottla.scan("rows", servers=broker.bootstrap_servers, schema=Model).to_arrow()
+    assert table["place"].to_pylist() == [[("city", "Prague")]]
+
+
+@pytest.mark.parametrize(
+    ("schema", "text"), [({"place": object()}, "field 'place'"), ("item", "pass a pyarrow or Polars schema")]
+)
 def test_an_unsupported_schema_is_rejected_at_once(schema: Any, text: str) -> None:
     with pytest.raises(TypeError, match=text):
         ottla.scan("topic", schema=schema)
