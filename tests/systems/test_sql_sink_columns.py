@@ -14,6 +14,8 @@ from msgspec.structs import replace
 from ottla._columns.widening import WIDENED
 from ottla._schemas.types import Field, Type
 from ottla.connect.api import DATE, FLOAT64, INT64, struct
+from ottla.connect.connectors.sql_sink import comparison
+from ottla.connect.connectors.sql_sink.rows import write_of
 from ottla.connect.convert.typed import to_schema
 from tests.systems.databases import PostgreSql
 from tests.systems.servers import MariaDb, MySql
@@ -88,6 +90,20 @@ def test_an_upsert_clears_the_companion_column(server: Any) -> None:
     write(server, {"x": 8}, {"x": [1]})
     write(server, {"x": 9}, first=1)
     assert rows(server) == [{"x": 8}, {"x": 9}]
+
+
+@pytest.mark.parametrize("value", ["a\0b", {"a": "\0"}], ids=["text", "object"])
+def test_a_nul_is_kept(server: Any, value: Any) -> None:
+    assert write(server, {"x": value}) == []
+    assert Comparison().of_row({"x": value}, rows(server)[0]) == []
+
+
+def test_verification_finds_a_value_in_its_companion_column(server: Any) -> None:
+    batch = records(*enumerate([{"x": 8}, {"x": [1]}, {"x": 8.32}]))
+    with sink(server) as task:
+        put(task, batch)
+        writes: list[Any] = [write_of(task.config, record) for record in batch]
+        assert list(comparison.Comparison(task._target).compare(writes)) == []
 
 
 def test_a_json_column_takes_any_value(server: Any) -> None:

@@ -152,8 +152,9 @@ class _Decoder(NamedTuple):
 
     def _json_fields(self, writer: Type, *, has_schema: bool, is_whole: bool) -> Type:
         if not has_columns(self.reader):
-            # JSON text keeps what the writer's type does not declare.
-            return self.reader if has_schema and is_json_text(self.reader) else grafted(writer, self.reader)
+            if has_schema:  # the reader's type may be wider than the writer's, or be JSON text
+                return _as_stored(writer, self.reader, self.is_strict)
+            return grafted(writer, self.reader)
         wanted = row_type(self.reader)
         if not (is_whole or self.is_strict):
             wanted = _only(wanted, [field.name for field in self.row.fields])

@@ -450,7 +450,7 @@ def _with_usable_names(row: Type) -> Type:
     """Turn each nested record that has unusable names into JSON text. The row's own fields are renamed instead."""
 
     def nested(type_: Type) -> Type:
-        if _has_unusable_names(type_):
+        if any(map(_has_unusable_names, branches_of(type_))):
             return ANY
         return replace(with_usable_fields(type_), parts=tuple(map(nested, type_.parts)))
 

@@ -44,6 +44,11 @@ def broker() -> Iterator[EmbeddedBroker]:
         yield running
 
 
+UNWRITABLE = {"half": "\ud800"}
+"""Parquet cannot hold a lone surrogate, so a table rejects a record with this field unless `REPAIR` removes it."""
+REPAIR = {"transforms": "r", "transforms.r.type": "ReplaceField$Value", "transforms.r.exclude": "half"}
+
+
 class Lab:
     """A topic and its table."""
 
@@ -242,11 +247,10 @@ def test_the_connector_follows_the_topic_and_replays_its_dead_letters(lab: Lab, 
 
         wait_until(lambda: found() == list(numbers), (tmp_path / "worker.log").read_text, timeout_s=180, pause_s=0.3)
 
-    lab.write({"n": 1}, {"n": "2"})
+    lab.write({"n": 1}, {"n": 2} | UNWRITABLE)
     with alone(lab.servers, tmp_path, file), Admin(lab.servers) as admin:
         wait_for(1)
-        cast = {"transforms": "c", "transforms.c.type": "Cast$Value", "transforms.c.spec": "n:int64"}
-        (fixed := tmp_path / "fixed.json").write_text(json.dumps(config | cast))
+        (fixed := tmp_path / "fixed.json").write_text(json.dumps(config | REPAIR))
         assert ottla("connect", "replay", fixed, "-b", lab.servers, "--json").json == {"sent": 1, "failed": 0}
         admin.topics.set_partition_count(lab.topic, 2)
         lab.write({"n": 3}, partition=1)
@@ -363,13 +367,13 @@ def test_a_replay_of_several_batches_undoes_no_newer_record(
     lab.write({"n": 0}, keys=[b"first"])
     lab.synced("--upsert")
     # Key 0 has a dead letter in the first batch and in the last. Keys 1 and 2 have newer records.
-    lab.write(*({"n": str(number)} for number in (*range(count), -3)), keys=[*keys, keys[0]])
+    lab.write(*({"n": number} | UNWRITABLE for number in (*range(count), -3)), keys=[*keys, keys[0]])
     lab.write({"n": -1}, None, keys=keys[1:3])
     assert lab.synced("--upsert", "--dead-letter-topic", dead) == [{"n": 0}, {"n": -1}]
     config = {"name": "lake", "connector.class": "IcebergSink", "topics": lab.topic, "upsert": "true"}
     config |= {"location": f"file://{lab.location}", "errors.tolerance": "all"}
     config |= {"errors.deadletterqueue.topic.name": dead}
-    config |= {"transforms": "c", "transforms.c.type": "Cast$Value", "transforms.c.spec": "n:int64"}
+    config |= REPAIR
     config["name"] = lab.dead_letters()[0]["__connect.errors.connector.name"].decode()
     (file := tmp_path / "fixed.json").write_text(json.dumps(config))
     for sent in count - 2, 0:

@@ -187,7 +187,10 @@ def test_nanoseconds_after_the_sample(
 ) -> None:
     monkeypatch.setattr("ottla.sql.decoded.SAMPLE_RECORDS", 1)
     topic.add(TIMES[format_], *[{"at": "2026-01-02T03:04:05.123456Z"}] * 101, {"at": FINE}, {"at": FINE})
-    assert topic.scan() == [{"at": AT}] * 103
+    assert [row["at_nanos"] for row in topic.scan()] == [None] * 101 + [NANOS] * 2
+    monkeypatch.setattr("ottla.sql.decoded.HELD_BYTES_MAX", 0)  # as if the rows before it had been delivered
+    late = scan_topic(topic.name, servers=topic.broker.bootstrap_servers, registry=topic.url)
+    assert _own(late.reader().read_all().to_pylist()) == [{"at": AT}] * 103
     assert caplog.text.count("the field 'at' has nanoseconds") == 1
     assert [row["at_nanos"] for row in topic.table()] == [None] * 101 + [NANOS] * 2
     columns = pa.schema({"at": pa.timestamp("ns", "UTC")})
@@ -232,7 +235,7 @@ def test_undeclared_fields_in_a_list_of_objects(topic: Topic) -> None:
     assert topic.scan() == topic.file_rows("parquet") == [{"value": [{"b": 1, "c": 2}]}]
 
 
-def test_an_undeclared_field_after_the_sample_is_an_error(topic: Topic, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_undeclared_field_after_the_sample_is_not_dropped(topic: Topic, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("ottla.sql.decoded.SAMPLE_RECORDS", 2)
     topic.add(
         {"type": "object", "properties": {"a": {"type": "integer"}, "removed": {"type": "string"}}}, {"removed": "x"}
@@ -240,8 +243,10 @@ def test_an_undeclared_field_after_the_sample_is_an_error(topic: Topic, monkeypa
     topic.add(OPEN, {"a": 1})
     assert [row["a"] for row in topic.scan()] == [None, 1]
     topic.add(OPEN, {"a": 2, "inner": {"late": 1}})
+    assert topic.scan()[-1]["inner"] == {"b": None, "late": 1}
+    monkeypatch.setattr("ottla.sql.decoded.HELD_BYTES_MAX", 0)  # as if the rows before it had been delivered
     with pytest.raises(DecodeError, match=r"the field 'inner\.late' is not in the schema, nor in the sample"):
-        topic.scan()
+        scan_topic(topic.name, servers=topic.broker.bootstrap_servers, registry=topic.url).reader().read_all()
     assert topic.scan(schema=pa.schema({"a": pa.int64()})) == [{"a": None}, {"a": 1}, {"a": 2}]
 
 

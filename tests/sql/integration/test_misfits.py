@@ -105,6 +105,25 @@ def test_an_invalid_record_does_not_widen_a_column(topic: Topic) -> None:  # noq
         topic.scan()
 
 
+def test_a_list_as_the_whole_value_widens(topic: Topic) -> None:  # noqa: F811
+    topic.add({"type": "array", "items": INTEGER}, [1], [HASH])
+    assert topic.scan() == [{"value": [1]}, {"value": [HASH]}]
+
+
+def test_a_union_with_names_that_differ_only_in_case_is_json_text(topic: Topic) -> None:  # noqa: F811
+    topic.add(record("R", x=[record("Inner", id="long", ID="long"), "string"]), {"x": {"id": 1, "ID": 2}})
+    assert topic.sql("x") == [('{"Inner":{"id":1,"ID":2}}',)]
+
+
+def test_a_date_without_a_year_reaches_tables_and_files(topic: Topic) -> None:  # noqa: F811
+    schema = 'import "google/type/date.proto"; message M { google.type.Date x = 1; }'
+    topic.add(schema, {"x": "2020-03-14"})
+    topic.table()
+    topic.add(schema, *(values := [{"x": {"year": 0, "month": 3, "day": 14}}, {"x": "2021-03-14"}]))
+    for rows in (topic.scan(), topic.table(), *map(topic.file_rows, ("parquet", "avro", "jsonl"))):
+        assert differences([{"x": "2020-03-14"}, *values], rows) == []
+
+
 def test_a_default_of_another_type_is_ignored(topic: Topic) -> None:  # noqa: F811
     topic.add(object_of(n=INTEGER, x=STRING | {"format": "date-time", "default": ""}), {"n": 1})
     assert topic.scan() == [{"n": 1, "x": None}]
@@ -219,8 +238,28 @@ def test_a_query_starts_again_with_a_wider_column(topic: Topic, name: str, monke
     assert [row["x"] for row in json.loads(ran.out)] == cells
 
 
-def test_a_query_whose_output_has_begun_names_the_remedy(topic: Topic, monkeypatch: Any) -> None:  # noqa: F811
-    add_late(topic, "hash", monkeypatch)
-    monkeypatch.setattr("ottla.sql.session.Session.begin_restart", lambda _: False)
-    ran = topic.run("sql", f'from "{topic.name}"')
+@pytest.fixture
+def delivered(topic: Topic, monkeypatch: pytest.MonkeyPatch) -> Topic:  # noqa: F811
+    """A topic whose misfit is in the second batch of its only reading."""
+    monkeypatch.setattr("ottla.sql.decoded.SAMPLE_RECORDS", 1)
+    monkeypatch.setattr("ottla.sql.session.SAMPLE_RECORDS", 4)
+    monkeypatch.setattr("ottla.sql.decoded.HELD_BYTES_MAX", 1)
+    monkeypatch.setattr("ottla.sql.scan.BATCH_RECORDS", 2)
+    topic.add(object_of(x=INTEGER), *({"x": value} for value in (1, 1, 1, HASH, 1, 1)))
+    return topic
+
+
+def test_a_scan_that_has_delivered_rows_names_the_remedy(delivered: Topic) -> None:
+    source = scan_topic(delivered.name, servers=delivered.broker.bootstrap_servers, registry=delivered.url)
+    with pytest.raises(DecodeError, match=r"offset 3 .* The record is valid.*to_arrow"):
+        list(source.batches())
+    assert source.to_arrow()["x"].to_pylist()[3] == HASH
+
+
+@pytest.mark.slow
+def test_a_query_whose_output_has_begun_names_the_remedy(delivered: Topic, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("ottla.cli.sql.HELD_BYTES_MAX", 1)
+    # The second statement of the union is read only after the rows of the first have filled DuckDB's buffer.
+    query = f'set threads = 1; select 0 as x from range(300000) union all select x from "{delivered.name}"'
+    ran = delivered.run("sql", query, "--format", "csv")
     assert (ran.status, "offset 3" in ran.err, "--output" in ran.err) == (1, True, True)

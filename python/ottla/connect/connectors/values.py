@@ -61,6 +61,12 @@ def meaning_of(schema: Schema) -> Type:
     return logical_type(to_type(schema))
 
 
+def is_untyped(schema: Schema) -> bool:
+    """Return whether a schema's values are the JSON text of values that may have several types."""
+    type_ = to_type(schema)
+    return type_.kind in ("any", "recursion", "union") and not is_tagged(type_)
+
+
 def decimal(value: Any) -> Decimal:
     """Return the number in a value whose meaning is a decimal."""
     return decimal_of(value["value"], value["scale"]) if isinstance(value, dict) else Decimal(value)
@@ -98,7 +104,7 @@ def json_form(schema: Schema | None, number: Callable[[Decimal], Any] | None = N
         return named(path, partial(time_text, type_))
     if type_.kind == "decimal" and (number is not None or schema.fields):
         return named(path, lambda value: number(decimal(value)) if number else decimal(value))
-    if type_.kind in ("any", "recursion", "union") and not is_tagged(type_) and number is None:
+    if is_untyped(schema) and number is None:
         return parse_json_text
     if type_.kind in ("float", "double") and number is None:
         return lambda value: value if isfinite(value) else json.dumps(value)

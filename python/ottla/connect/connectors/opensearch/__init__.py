@@ -9,6 +9,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, Final
 
+from ottla._schemas.values import parse_json_text
 from ottla.connect.api import (
     Connector,
     DataError,
@@ -35,6 +36,7 @@ from ottla.connect.connectors.opensearch.keyed import Earlier, Ids
 from ottla.connect.connectors.opensearch.versions import Versions, first_writer_version, is_same_topic, next_version
 from ottla.connect.connectors.templates import field_of, record_id
 from ottla.connect.connectors.upserts import has_fields, is_moved_away
+from ottla.connect.connectors.values import is_untyped
 
 log = logging.getLogger("ottla.connect.opensearch")
 
@@ -141,10 +143,13 @@ class OpenSearchTask(SinkTask[OpenSearchConfig]):
 
     def _document(self, record: SinkRecord, omitted: Sequence[str] = ()) -> dict[str, Any]:
         value = record.value | dict.fromkeys(omitted) if omitted else record.value
-        source = document(value, None if self.config.is_compatible else record.value_schema)
+        schema = None if self.config.is_compatible else record.value_schema
+        if schema is not None and is_untyped(schema):  # such as a JSON Schema that allows an object or a list
+            value, schema = parse_json_text(value), None
+        source = document(value, schema)
         if not isinstance(source, dict):
             # Text or bytes with a schema are most likely a whole document that the converter has not parsed.
-            if self.config.is_compatible or (record.value_schema is not None and isinstance(value, str | bytes)):
+            if self.config.is_compatible or (schema is not None and isinstance(value, str | bytes)):
                 raise DataError(f"A document is an object, and this record's value is of type {type(source).__name__}")
             return {"value": source}
         return {name: part for name, part in source.items() if name not in omitted} if omitted else source

@@ -7,6 +7,7 @@ column `NAME__json`. Without `auto.evolve` no table is altered, but a companion 
 from __future__ import annotations
 
 import logging
+import re
 from typing import Final
 
 from ottla._columns.column_names import COMPANION, substitute_name
@@ -19,6 +20,7 @@ log = logging.getLogger("ottla.connect.sql_sink")
 
 _ALWAYS_FITS: Final = frozenset(("boolean", "double", "int64", "json", "string", "zoned", "timestamp", "date"))
 """A cell of these kinds needs no check in a column of the same kind."""
+_ESCAPED_NUL: Final = re.compile(r"(?<!\\)(?:\\\\)*+\\u0000")
 
 
 def typed_names(write: Write) -> list[str]:
@@ -65,7 +67,8 @@ class TableColumns:
 
     def _fit_cell(self, write: Write, name: str, cell: Cell) -> None:
         column = self._type_of(name) or ColumnType("")
-        if cell.kind == column.kind and cell.kind in _ALWAYS_FITS and not column.is_unsigned:
+        is_usual = cell.kind == column.kind and cell.kind in _ALWAYS_FITS and not column.is_unsigned
+        if is_usual and not self._has_rejected_nul(cell):
             return
         cells = write.key if name in write.key else write.values
         if column.kind == "bits":
@@ -83,7 +86,16 @@ class TableColumns:
             cells[name] = stored
 
     def _stored_form(self, name: str, cell: Cell) -> Cell | None:
-        return stored_form(self._type_of(name) or ColumnType(""), cell)
+        column = self._type_of(name) or ColumnType("")
+        if column.kind in ("json", "string") and self._has_rejected_nul(cell):
+            return None
+        return stored_form(column, cell)
+
+    def _has_rejected_nul(self, cell: Cell) -> bool:
+        """PostgreSQL has no NUL in text or in JSONB."""
+        if self._target.dialect.is_mysql or type(cell.value) is not str:
+            return False
+        return "\0" in cell.value or (cell.kind == "json" and _ESCAPED_NUL.search(cell.value) is not None)
 
     def _wider_type(self, name: str, cell: Cell) -> Cell | None:
         return wider_type(self._type_of(name) or ColumnType(""), cell, is_mysql=self._target.dialect.is_mysql)

@@ -10,7 +10,8 @@ from decimal import Decimal
 from typing import Any, Final
 
 from ottla.connect.connectors.changes.types import MICROSECOND, clock_text
-from ottla.connect.connectors.sql_sink.rows import Cell, Write
+from ottla.connect.connectors.sql_sink.columns import companion_of
+from ottla.connect.connectors.sql_sink.rows import Cell, Write, json_of
 from ottla.connect.connectors.sql_sink.target import Target
 
 _CHUNK_ROWS: Final = 1000
@@ -37,6 +38,16 @@ def _canonical(kind: str, value: Any) -> Any:
     return value if isinstance(value, bytes) else str(value)
 
 
+def _has(row: dict[str, Any], name: str, cell: Cell) -> bool:
+    """Return whether a row has a cell's value, in its own column or in the companion."""
+    if (text := row.get(companion_of(name))) is not None:
+        return bool(_canonical("json", text) == _canonical("json", json_of(cell)))
+    try:
+        return bool(_canonical(cell.kind, cell.value) == _canonical(cell.kind, row.get(name)))
+    except (TypeError, ValueError):  # the column has a value of another type
+        return False
+
+
 class Comparison:
     """Compares chunks of writes with a database. It remembers their keys, to find the rows that no write has."""
 
@@ -61,6 +72,8 @@ class Comparison:
         table, key = writes[0].table, writes[0].key
         seen, columns = self._seen.setdefault(table, (key, set()))[1], self._target.columns(table) or {}
         cells = key | {name: cell for name, cell in writes[0].values.items() if self._target.folded(name) in columns}
+        companions = [name for name in map(companion_of, writes[0].values) if self._target.folded(name) in columns]
+        cells |= dict.fromkeys(companions, Cell("json", None))
         names, marks = self._key_terms(key)
         for at in range(0, len(writes), _CHUNK_ROWS):
             chunk = writes[at : at + _CHUNK_ROWS]
@@ -73,11 +86,7 @@ class Comparison:
                 seen.add(place := _key(key, list(shown.values())))
                 if (row := stored.get(place)) is None:
                     yield table, shown, "missing", ()
-                elif different := tuple(
-                    name
-                    for name, cell in write.values.items()
-                    if _canonical(cell.kind, cell.value) != _canonical(cell.kind, row.get(name))
-                ):
+                elif different := tuple(name for name, cell in write.values.items() if not _has(row, name, cell)):
                     yield table, shown, "different", different
 
     def extra_rows(self, tables: Sequence[str] = ()) -> Iterator[Found]:

@@ -26,7 +26,8 @@ _TYPES: Final = {  # PostgreSQL, MySQL
     "zoned": ("TIMESTAMPTZ", "DATETIME(6)"),
     "json": ("JSONB", "JSON"),
     "untyped": ("TEXT", "LONGTEXT CHARACTER SET utf8mb4"),
-    "companion": ("JSONB", "LONGTEXT CHARACTER SET utf8mb4"),  # MySQL's JSON rounds numbers of more than 64 bits
+    # PostgreSQL's JSONB has no NUL, and MySQL's JSON rounds numbers of more than 64 bits.
+    "companion": ("JSON", "LONGTEXT CHARACTER SET utf8mb4"),
     "uuid": ("UUID", "CHAR(36)"),
 }
 

@@ -11,7 +11,6 @@ from decimal import Decimal
 from functools import lru_cache, partial
 from typing import Any, Final, NamedTuple
 
-from ottla._columns.cells import is_json_text
 from ottla._columns.column_names import substitute_name
 from ottla._columns.extension import has_clocks
 from ottla._columns.widening import WIDENED
@@ -22,7 +21,7 @@ from ottla.connect.api import DataError, Schema, SchemaType, SinkRecord
 from ottla.connect.api import struct as struct_schema
 from ottla.connect.connectors.changes.envelope import NEW_KEY, OLD_KEY
 from ottla.connect.connectors.sql_sink.config import DebeziumJdbcConfig, JdbcConfig
-from ottla.connect.connectors.values import as_json, decimal, json_form, meaning_of, named, time_text
+from ottla.connect.connectors.values import as_json, decimal, is_untyped, json_form, meaning_of, named, time_text
 from ottla.connect.convert.json_values import write_json
 from ottla.connect.schema import TIMESTAMP_NAME, PerSchema
 
@@ -162,7 +161,7 @@ def _plain_column(name: str, schema: Schema, type_: Type) -> _Column:
     if schema.type in ("array", "map", "struct"):
         form = json_form(schema, path=name)
         return _Column("json", _json if form is None else lambda value: _json(form(value)))
-    if is_json_text(type_):
+    if is_untyped(schema):
         return _Column("untyped")
     return _Column(schema.type.value, _single if schema.type is SchemaType.FLOAT32 else None)
 
