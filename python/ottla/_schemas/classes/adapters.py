@@ -14,7 +14,7 @@ import msgspec
 from msgspec.structs import replace
 
 from ottla._schemas.classes.models import DURATION, Model
-from ottla._schemas.logical import LOGICAL, NANOSECONDS, logical_type, moment_of, reader_of
+from ottla._schemas.logical import LOGICAL, NANOSECONDS, Logical, logical_type, moment_of, reader_of
 from ottla._schemas.registry.history import Numbers, is_reused
 from ottla._schemas.resolution import short_name
 from ottla._schemas.types import NUMBERS, TIMES, US, Field, Type
@@ -27,6 +27,9 @@ _PROMOTIONS: Final[Mapping[tuple[str, str], Convert]] = {
     ("string", "bytes"): str.encode,
 }
 """Avro and Protobuf store both alike."""
+_PYTHON_TYPES: Final[Mapping[str, type]] = {
+    "array": list, "map": dict, "record": dict, "bytes": bytes, "string": str, "int": int, "long": int,
+}  # fmt: skip
 _DURATION_UNITS_NS: Final = {"io.debezium.time.MicroDuration": US, "io.debezium.time.NanoDuration": 1}
 Subjects = Callable[[], Sequence[Numbers]]
 """Returns the field numbers in each subject of the writer's Protobuf schema."""
@@ -64,7 +67,33 @@ def _within(name: str, convert: Convert, value: Any) -> Any:
 
 
 def _then(first: Convert | None, second: Convert | None) -> Convert | None:
-    return (lambda value: second(first(value))) if first and second else first or second
+    if first is None:
+        return second
+    if second is None:
+        return first
+    return lambda value: second(first(value))
+
+
+def _resolved(type_: Type, records: Mapping[str, Type]) -> Type:
+    """Return the record that a recursion stands for, and any other type unchanged."""
+    return records.get(type_.name, type_) if type_.kind == "recursion" else type_
+
+
+def _branches(type_: Type) -> tuple[Type, ...]:
+    return type_.parts if type_.kind == "union" else (type_,)
+
+
+def _records_of(union: Type) -> list[Type]:
+    return [part for part in union.parts if part.kind in ("record", "recursion")]
+
+
+def _branch_of_kind(union: Type, kind: str) -> Type | None:
+    return next((part for part in union.parts if part.kind == kind), None)
+
+
+def _tags(record: Type) -> set[str]:
+    """Return the names of the fields that have a constant, by which validation tells the classes of a union apart."""
+    return {field.name for field in record.fields if len(field.type.symbols) == 1}
 
 
 class _Adapters:
@@ -78,14 +107,14 @@ class _Adapters:
 
     def of(self, written: Type, wanted: Type) -> Convert | None:
         is_recursion = "recursion" in (written.kind, wanted.kind)
-        written = self._written.get(written.name, written) if written.kind == "recursion" else written
-        wanted = self._wanted.get(wanted.name, wanted) if wanted.kind == "recursion" else wanted
+        written = _resolved(written, self._written)
+        wanted = _resolved(wanted, self._wanted)
         if written.kind == "union":
             return self._from_union(written, wanted)
         if wanted.kind == "union":
             return self._into_union(written, wanted)
         if written.kind == wanted.kind == "record":
-            return self._once(written, wanted) if is_recursion else self._record(written, wanted)
+            return self._recursive(written, wanted) if is_recursion else self._record(written, wanted)
         if written.kind == wanted.kind and written.kind in ("array", "map"):
             if (inner := self.of(written.parts[0], wanted.parts[0])) is None:
                 return None
@@ -95,8 +124,10 @@ class _Adapters:
             return lambda entries: {key: each(part) for key, part in entries.items()}
         return self._scalar(written, wanted)
 
-    def _once(self, written: Type, wanted: Type) -> Convert | None:
-        """Adapt a record within itself. It needs an adapter only if it does so when that is assumed not to be so."""
+    def _recursive(self, written: Type, wanted: Type) -> Convert | None:
+        # A recursive record refers to its own adapter, which does not exist yet. The first pass assumes that the nested
+        # records need no conversion. If no other field needs one either, that was right, and values pass through
+        # unchanged. Otherwise a second pass builds the adapter, and the nested records look it up when they are read.
         pair = written.name, wanted.name
         if pair in self._may_be_none:
             return None
@@ -104,10 +135,10 @@ class _Adapters:
             return lambda value: (self._records[pair] or dict)(value)  # noqa: PLW0108  # not built yet
         if pair not in self._records:
             self._may_be_none.add(pair)
-            found = self._record(written, wanted)
+            needs_adapter = self._record(written, wanted) is not None
             self._may_be_none.remove(pair)
             self._open.add(pair)
-            self._records[pair] = found and self._record(written, wanted)
+            self._records[pair] = self._record(written, wanted) if needs_adapter else None
             self._open.remove(pair)
         return self._records[pair]
 
@@ -133,49 +164,64 @@ class _Adapters:
 
     def _from_union(self, written: Type, wanted: Type) -> Convert | None:
         """Adapt the branches that a value tells apart: records by name, and others by their Python type."""
-        records = [part for part in written.parts if part.kind in ("record", "recursion")]
-        named = {part.name: convert for part in records if (convert := self.of(part, wanted))}
-        if self._format == "AVRO" and any(_is_named(wanted, part) for part in records):  # the class has its names
-            named |= {p.name: fail for p in records if not _is_named(wanted, p) and (fail := self._unknown(p, wanted))}
-        kinds = {"array": list, "map": dict, "record": dict, "bytes": bytes, "string": str, "int": int, "long": int}
-        classes = [kinds.get(part.kind) for part in written.parts]
-        others = {
-            kind: convert
-            for kind, part in zip(classes, written.parts, strict=True)
-            if kind and classes.count(kind) == 1 and (convert := self.of(part, wanted))
-        }
+        by_name = self._by_record_name(written, wanted)
+        by_type = self._by_python_type(written, wanted)
+        if not by_name and not by_type:
+            return None
 
         def adapt(value: Any) -> Any:
-            convert = named.get(value.name) if type(value) is Branch else others.get(type(value))
+            convert = by_name.get(value.name) if type(value) is Branch else by_type.get(type(value))
             return value if convert is None else convert(value)
 
-        return adapt if named or others else None
+        return adapt
+
+    def _by_record_name(self, union: Type, wanted: Type) -> dict[str, Convert]:
+        records = _records_of(union)
+        found = {record.name: convert for record in records if (convert := self.of(record, wanted))}
+        strangers = [record for record in records if not _is_named(wanted, record)]
+        uses_avro_names = self._format == "AVRO" and len(strangers) < len(records)
+        if uses_avro_names:
+            found |= {record.name: reject for record in strangers if (reject := self._unknown(record, wanted))}
+        return found
+
+    def _by_python_type(self, union: Type, wanted: Type) -> dict[type, Convert]:
+        types = [_PYTHON_TYPES.get(part.kind) for part in union.parts]
+        found = {}
+        for python_type, part in zip(types, union.parts, strict=True):
+            if python_type is None or types.count(python_type) > 1:
+                continue
+            if convert := self.of(part, wanted):
+                found[python_type] = convert
+        return found
 
     def _into_union(self, written: Type, wanted: Type) -> Convert | None:
-        records = [part for part in wanted.parts if part.kind in ("record", "recursion")]
-        if written.kind == "record" and logical_type(written) is written:
-            same = [part for part in records if part.name == written.name.rpartition(".")[2]]
-            if len(records) == 1:
-                return self.of(written, records[0])
-            if not same:
-                alike = [part for part in records if _field_names(part) == _field_names(written)]
-                return self._unknown(written, wanted) if len(alike) > 1 and self._format != "JSON" else None
-            has_tag = any(len(field.type.symbols) == 1 for field in same[0].fields)
-            return _then(self.of(written, same[0]), None if has_tag else self._model.validator_of(same[0]))
-        for kind in (logical_type(written).kind, "timestamp" * (logical_type(written).kind == "local-timestamp")):
-            if same := [part for part in wanted.parts if part.kind == kind]:
-                return self.of(written, same[0])
-        return None
+        meant = logical_type(written)
+        if written.kind == "record" and meant is written:
+            return self._record_into_union(written, wanted)
+        branch = _branch_of_kind(wanted, meant.kind)
+        if branch is None and meant.kind == "local-timestamp":
+            branch = _branch_of_kind(wanted, "timestamp")
+        return None if branch is None else self.of(written, branch)
+
+    def _record_into_union(self, written: Type, wanted: Type) -> Convert | None:
+        records = _records_of(wanted)
+        if len(records) == 1:
+            return self.of(written, records[0])
+        namesake = next((record for record in records if record.name == short_name(written.name)), None)
+        if namesake is None:
+            alike = [record for record in records if _field_names(record) == _field_names(written)]
+            return self._unknown(written, wanted) if len(alike) > 1 and self._format != "JSON" else None
+        convert = self.of(written, namesake)
+        # Without a tag, the validation of the union would take the first class that has the record's fields.
+        return convert if _tags(namesake) else _then(convert, self._model.validator_of(namesake))
 
     def _unknown(self, written: Type, wanted: Type) -> Convert | None:
         """Reject a record that validation would take for another class, unless a tag or a dict can decide."""
-        parts = wanted.parts if wanted.kind == "union" else (wanted,)
-        parts = tuple(self._wanted.get(part.name, part) if part.kind == "recursion" else part for part in parts)
-        tags = {field.name for part in parts for field in part.fields if len(field.type.symbols) == 1}
-        written = self._written.get(written.name, written) if written.kind == "recursion" else written
-        if tags & _field_names(written) or any(part.kind == "map" for part in parts):
+        written = _resolved(written, self._written)
+        branches = [_resolved(part, self._wanted) for part in _branches(wanted)]
+        if any(branch.kind == "map" or _tags(branch) & _field_names(written) for branch in branches):
             return None
-        names = " or ".join(part.name for part in parts if part.fields)
+        names = " or ".join(branch.name for branch in branches if branch.fields)
 
         def reject(_: Any) -> Any:
             raise Mismatch(f"is a {written.name}, and the class takes only {names}")
@@ -183,17 +229,25 @@ class _Adapters:
         return reject
 
     def _scalar(self, written: Type, wanted: Type) -> Convert | None:
-        meant, logical = logical_type(written), LOGICAL.get(written.connect_name) or NANOSECONDS.get(written.logical)
         if (written.kind, written.wire, wanted.kind) == ("date", "message", "record"):
             return _date_fields
-        if wanted.connect_name == DURATION and written.kind in ("int", "long"):  # a bare number would be seconds
-            unit_ns = _DURATION_UNITS_NS.get(written.connect_name) or (meant.kind == "time" and meant.unit_ns)
-            return (lambda number: timedelta(microseconds=number * unit_ns // US)) if unit_ns else None
+        if wanted.connect_name == DURATION and written.kind in ("int", "long"):
+            return _to_duration(written)
+        meant = logical_type(written)
+        logical = LOGICAL.get(written.connect_name) or NANOSECONDS.get(written.logical)
         if meant is written or logical is None:
-            if written.kind in TIMES and written.unit_ns == 1 and wanted.kind in TIMES:  # read as it is stored
-                return partial(moment_of, written.kind, 1)
-            promotions = {} if self._format == "JSON" else _PROMOTIONS
-            return promotions.get(pair := (written.kind, wanted.kind)) or _CASTS.get(pair)
+            return self._plain_scalar(written, wanted)
+        return self._logical_scalar(meant, logical, wanted)
+
+    def _plain_scalar(self, written: Type, wanted: Type) -> Convert | None:
+        if written.kind in TIMES and wanted.kind in TIMES and written.unit_ns == 1:  # it is read as it is stored
+            return partial(moment_of, written.kind, 1)
+        kinds = written.kind, wanted.kind
+        if kinds in _PROMOTIONS and self._format != "JSON":
+            return _PROMOTIONS[kinds]
+        return _CASTS.get(kinds)
+
+    def _logical_scalar(self, meant: Type, logical: Logical, wanted: Type) -> Convert | None:
         if meant.kind == "json":
             return None if wanted.kind == "string" or self._model.parses_json else msgspec.json.decode
         if meant.kind in TIMES and wanted.kind in TIMES:
@@ -203,6 +257,18 @@ class _Adapters:
         return None
 
 
+def _to_duration(written: Type) -> Convert | None:
+    """Convert a number whose unit is known to a `timedelta`. Validation would take it for seconds."""
+    meant = logical_type(written)
+    if written.connect_name in _DURATION_UNITS_NS:
+        unit_ns = _DURATION_UNITS_NS[written.connect_name]
+    elif meant.kind == "time":
+        unit_ns = meant.unit_ns
+    else:
+        return None
+    return lambda number: timedelta(microseconds=number * unit_ns // US)
+
+
 def _date_fields(value: Any) -> Any:
     """Give a class with `year`, `month` and `day` a `google.type.Date`. One that is no whole date has them already."""
     return {"year": value.year, "month": value.month, "day": value.day} if isinstance(value, date) else value
@@ -210,7 +276,7 @@ def _date_fields(value: Any) -> Any:
 
 def _is_named(wanted: Type, record: Type) -> bool:
     """Return whether a type, or one of its branches, has the name of a record."""
-    return any(part.name == short_name(record.name) for part in (wanted.parts if wanted.kind == "union" else (wanted,)))
+    return any(part.name == short_name(record.name) for part in _branches(wanted))
 
 
 def _field_names(record: Type) -> set[str]:
@@ -226,28 +292,35 @@ def _renamed(written: Type, wanted: Type, registered: Subjects) -> dict[str, Fie
     Raises:
         Mismatch: The class has fewer fields than the message, so a new name may be a renamed field or another one.
     """
-    positions = {field.name: number for number, field in enumerate(wanted.fields, 1)}
-    left = {field.number: field for field in written.fields if field.name not in positions}
-    names = {field.name for field in written.fields}
-    missing = [field for field in wanted.fields if field.name not in names]
-    if not (left and missing):
+    unread = {field.number: field for field in written.fields if field.name not in _field_names(wanted)}
+    missing = [field for field in wanted.fields if field.name not in _field_names(written)]
+    if not unread or not missing:
         return {}
-    subjects, own = registered(), {field.name: field.number for field in written.fields}
-    numbers = {name: number for subject in subjects for name, number in subject.of(written.name).by_name.items()}
-    is_in_order = all((numbers | own).get(name, position) == position for name, position in positions.items())
+    subjects = registered()
+    known = {name: number for subject in subjects for name, number in subject.of(written.name).by_name.items()}
+    numbers = _numbers_of_class(written, wanted, known)
     found = {}
     for field in missing:
-        old = left.pop((positions if is_in_order else numbers).get(field.name, 0), None)
+        old = unread.pop(numbers.get(field.name, 0), None)
         if old is None or is_reused(subjects, written.name, old.number, old.name, field.name):
             continue
-        if _is_compatible(old.type, field.type):
-            if field.name not in numbers and len(wanted.fields) < len(written.fields):
-                raise Mismatch(
-                    f"has no field {field.name!r}, and the class {wanted.name} has that at the number of {old.name!r}: "
-                    f"give the class all fields of the message {written.name}, in their order"
-                )
-            found[field.name] = old
+        if not _is_compatible(old.type, field.type):
+            continue
+        if field.name not in known and len(wanted.fields) < len(written.fields):
+            raise Mismatch(
+                f"has no field {field.name!r}, and the class {wanted.name} has that at the number of {old.name!r}: "
+                f"give the class all fields of the message {written.name}, in their order"
+            )
+        found[field.name] = old
     return found
+
+
+def _numbers_of_class(written: Type, wanted: Type, known: dict[str, int]) -> dict[str, int]:
+    """Return the positions of a class's fields, unless a registered version has one of them at another number."""
+    positions = {field.name: number for number, field in enumerate(wanted.fields, 1)}
+    numbers = known | {field.name: field.number for field in written.fields}
+    is_in_order = all(numbers.get(name, position) == position for name, position in positions.items())
+    return positions if is_in_order else known
 
 
 def _is_compatible(written: Type, wanted: Type) -> bool:
@@ -258,4 +331,6 @@ def _family(type_: Type) -> str:
     """Return what the types have in common between which a Protobuf field may change."""
     if type_.kind in NUMBERS:
         return "float" if type_.kind in ("float", "double") else "integer"
-    return "text" if type_.kind in (*_TEXTS, "bytes") else "record" if type_.kind == "recursion" else type_.kind
+    if type_.kind in (*_TEXTS, "bytes"):
+        return "text"
+    return "record" if type_.kind == "recursion" else type_.kind

@@ -126,20 +126,18 @@ class Model:
 
     def check_unions(self, *, names_branches: bool) -> None:
         """Raise `TypeError` if the class of a value in a union would be lost."""
+        self._check_unions(self.type, self.name, keeps_classes=names_branches and self.is_direct)
 
-        def check(type_: Type, where: str) -> None:
-            shapes = [{(f.name, f.type.kind, f.type.symbols) for f in part.fields} for part in type_.parts]
-            for part, shape in zip(type_.parts, shapes, strict=True):
-                is_known = len(self.classes_of(part.name, [field.name for field in part.fields])) == 1
-                if shape and shapes.count(shape) > 1 and not (names_branches and self.is_direct and is_known):
-                    raise TypeError(
-                        f"{where}: two classes of this union have the same fields. Give each a Literal field"
-                    )
-                check(part, where)
-            for field in type_.fields:
-                check(field.type, f"{type_.name}.{field.name}")
-
-        check(self.type, self.name)
+    def _check_unions(self, type_: Type, where: str, *, keeps_classes: bool) -> None:
+        shapes = [{(field.name, field.type.kind, field.type.symbols) for field in part.fields} for part in type_.parts]
+        for part, shape in zip(type_.parts, shapes, strict=True):
+            is_ambiguous = bool(shape) and shapes.count(shape) > 1
+            has_one_class = len(self.classes_of(part.name, [field.name for field in part.fields])) == 1
+            if is_ambiguous and not (keeps_classes and has_one_class):
+                raise TypeError(f"{where}: two classes of this union have the same fields. Give each a Literal field")
+            self._check_unions(part, where, keeps_classes=keeps_classes)
+        for field in type_.fields:
+            self._check_unions(field.type, f"{type_.name}.{field.name}", keeps_classes=keeps_classes)
 
     def check(self, value: Any) -> None:
         """Raise `TypeError` unless the value is an instance."""
@@ -240,15 +238,22 @@ def _builder(
 def _scalar_fields(kind: Any) -> list[tuple[str, type | None, bool]] | None:
     """Like `PydanticType.scalar_fields`, for a dataclass or a `Struct`."""
     info: Any = inspect.type_info(kind)
-    is_struct = type(kind) is type(msgspec.Struct) and not (info.array_like or info.tag_field)
-    if not (is_struct or (dataclasses.is_dataclass(kind) and isinstance(kind, type))) or hasattr(kind, "__post_init__"):
+    is_plain_struct = type(kind) is type(msgspec.Struct) and not info.array_like and not info.tag_field
+    is_dataclass = dataclasses.is_dataclass(kind) and isinstance(kind, type)
+    if not (is_plain_struct or is_dataclass) or hasattr(kind, "__post_init__"):
         return None
-    found = []
-    for field in info.fields:
-        alike = ((t, optional) for t in _SCALARS for optional in (False, True) if field.encode_name == field.name)
-        same = (pair for pair in alike if inspect.type_info(pair[0] | None if pair[1] else pair[0]) == field.type)
-        found.append((field.name, *next(same, (None, False))))
-    return found
+    return [(field.name, *_scalar_of(field)) for field in info.fields]
+
+
+def _scalar_of(field: inspect.Field) -> tuple[type | None, bool]:
+    """Return a field's type and whether it is optional, if it is a scalar without constraints or another name."""
+    if field.encode_name == field.name:
+        for scalar in _SCALARS:
+            if field.type == inspect.type_info(scalar):
+                return scalar, False
+            if field.type == inspect.type_info(scalar | None):
+                return scalar, True
+    return None, False
 
 
 def _converter(kind: Any, *, has_maps: bool, **options: Any) -> Callable[[Any], Any]:
