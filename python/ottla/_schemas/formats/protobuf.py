@@ -56,43 +56,76 @@ def reconciler(
     It removes the fields whose numbers mean something else to the reader. With `checks_ranges`, it raises `ValueError`
     for an integer that the reader's type would truncate. `is_reused` gets the writer's field and the reader's.
     """
-    dropped, bounds, pairs, seen = set[Any](), dict[Any, range](), [(written, own)], {(written, own)}
-    for message, wanted in pairs:  # grows
-        for field in (field for field in message.fields if field.number in wanted.fields_by_number):
-            other = wanted.fields_by_number[field.number]
-            if other.name != field.name and (replaces(other, field) or is_reused(field, other)):
-                dropped.add(field)
-            elif all(pair := (field.message_type, other.message_type)) and pair not in seen:
-                pairs.append(pair)
-                seen.add(pair)
-            elif checks_ranges and (wide := _RANGES.get(field.type)) and (narrow := _RANGES.get(other.type)):
-                bounds |= {} if wide[0] in narrow and wide[-1] in narrow else {field: narrow}
+    found = _Reconciler(written, own)
+    found.compare(is_reused, checks_ranges=checks_ranges)
+    return found.prepare if found.dropped or found.bounds else None
 
-    def visit(field: Any, values: Iterable[Any], path: str) -> None:
-        for value in values if field in bounds or field.message_type else ():
-            if field.message_type:
-                reconcile(value, path + ".")
-            elif int(value) not in bounds[field]:
-                raise ValueError(f"the field {path!r} is {value}, which its type in the class {own.name} cannot hold")
 
-    def reconcile(message: Any, path: str) -> None:
-        for field, value in message.ListFields():
-            if field in dropped:
-                message.ClearField(field.name)
-            elif is_map(field):
-                visit(field.message_type.fields[0], value.keys(), path + field.name)
-                visit(field.message_type.fields[1], value.values(), path + field.name)
-            else:
-                visit(field, value if field.is_repeated else [value], path + field.name)
+class _Reconciler:
+    """The differences between two versions of a message, by the descriptors of the writer's fields.
 
-    def prepare(data: bytes) -> bytes:
+    Attributes:
+        dropped: The fields whose numbers mean something else to the reader.
+        bounds: The values that the reader can hold, for the integers that the writer has widened.
+    """
+
+    def __init__(self, written: Any, own: Any) -> None:
+        self._written, self._own = written, own
+        self.dropped: set[Any] = set()
+        self.bounds: dict[Any, range] = {}
+
+    def compare(self, is_reused: Callable[[Any, Any], bool], *, checks_ranges: bool) -> None:
+        messages = [(self._written, self._own)]
+        seen = set(messages)
+        for written, own in messages:  # grows
+            for field in written.fields:
+                if (other := own.fields_by_number.get(field.number)) is None:
+                    continue
+                inner = field.message_type, other.message_type
+                if other.name != field.name and (replaces(other, field) or is_reused(field, other)):
+                    self.dropped.add(field)
+                elif None not in inner and inner not in seen:
+                    messages.append(inner)
+                    seen.add(inner)
+                elif checks_ranges and _is_wider(field.type, other.type):
+                    self.bounds[field] = _RANGES[other.type]
+
+    def prepare(self, data: bytes) -> bytes:
         try:
-            reconcile(message := message_factory.GetMessageClass(written).FromString(data), "")
+            message = message_factory.GetMessageClass(self._written).FromString(data)
         except DecodeError as error:
             raise ValueError(f"the bytes do not match their Protobuf schema: {error}") from None
-        return message.SerializePartialToString() if dropped else data
+        self._reconcile(message, "")
+        return bytes(message.SerializePartialToString()) if self.dropped else data
 
-    return prepare if dropped or bounds else None
+    def _reconcile(self, message: Any, prefix: str) -> None:
+        for field, value in message.ListFields():
+            path = prefix + field.name
+            if field in self.dropped:
+                message.ClearField(field.name)
+            elif is_map(field):
+                self._visit(field.message_type.fields[0], value.keys(), path)
+                self._visit(field.message_type.fields[1], value.values(), path)
+            else:
+                self._visit(field, value if field.is_repeated else [value], path)
+
+    def _visit(self, field: Any, values: Iterable[Any], path: str) -> None:
+        if field.message_type is not None:
+            for message in values:
+                self._reconcile(message, path + ".")
+        elif field in self.bounds:
+            for number in values:
+                if int(number) not in self.bounds[field]:
+                    problem = f"its type in the class {self._own.name} cannot hold"
+                    raise ValueError(f"the field {path!r} is {number}, which {problem}")
+
+
+def _is_wider(written_type: int, own_type: int) -> bool:
+    """Return whether both are integer types, and the first has values that the second lacks."""
+    if written_type not in _RANGES or own_type not in _RANGES:
+        return False
+    wide, narrow = _RANGES[written_type], _RANGES[own_type]
+    return wide[0] not in narrow or wide[-1] not in narrow
 
 
 def write_indexes(path: Sequence[int]) -> bytes:

@@ -23,7 +23,7 @@ from ottla._schemas.formats.protobuf_plans import Reading, Writing, message_read
 from ottla._schemas.formats.protobuf_types import MESSAGES, SCALARS, type_of_message
 from ottla._schemas.resolution import BRANCH, short_name
 from ottla._schemas.shown import from_shown
-from ottla._schemas.types import ANY, Type
+from ottla._schemas.types import ANY, Field, Type
 from ottla._schemas.values import Branch, Converter, from_json, same
 
 READERS_MAX: Final = 100
@@ -300,40 +300,65 @@ def _add_message(file: Any, record: Type, imports: set[str]) -> None:
         return
     message = file.message_type.add(name=record.name)
     for number, field in enumerate(record.fields, 1):
-        where, type_ = f"{record.name}.{field.name}", field.type
-        if not _NAME.fullmatch(field.name):
-            raise TypeError(f"{where}: Protobuf allows only letters, digits and underscores in a name")
-        if type_.wire == "tuple":
-            raise TypeError(f"{where}: Protobuf has no tuples of mixed types. Use a class, or json_schema")
-        made = message.field.add(name=field.name, number=number, label=_FIELD.LABEL_OPTIONAL)
-        if type_.kind in ("array", "map"):
-            made.label = _FIELD.LABEL_REPEATED
-            if type_.kind == "map":
-                name = "".join(part[:1].upper() + part[1:] for part in field.name.split("_")) + "Entry"
-                made.type, made.type_name = _FIELD.TYPE_MESSAGE, f".{record.name}.{name}"
-                entry = message.nested_type.add(name=name)
-                entry.options.map_entry = True
-                entry.field.add(name="key", number=1, label=_FIELD.LABEL_OPTIONAL, type=_FIELD.TYPE_STRING)
-                made = entry.field.add(name="value", number=2, label=_FIELD.LABEL_OPTIONAL)
-            if (type_ := type_.parts[0]).nullable and type_.kind != "any":
-                raise TypeError(f"{where}: Protobuf has no null in lists and dicts")
-        elif type_.nullable and type_.kind in _WRITTEN:
-            made.proto3_optional, made.oneof_index = True, len(message.oneof_decl)
-            message.oneof_decl.add(name=f"_{field.name}")
-        if type_.kind in _WRITTEN:
-            made.type = _FIELD.Type.Value(f"TYPE_{_WRITTEN[type_.kind]}")
-        elif type_.kind in MESSAGES:
-            made.type, made.type_name = _FIELD.TYPE_MESSAGE, f".{MESSAGES[type_.kind]}"
-            imports.add(protobuf_types.file_of(MESSAGES[type_.kind]))
-            if type_.kind == "decimal" and field.type.kind != "map":
-                protobuf_types.set_params(made.options, {"precision": str(type_.precision), "scale": str(type_.scale)})
-                imports.add(META)
-        elif type_.kind in ("record", "recursion"):
-            made.type, made.type_name = _FIELD.TYPE_MESSAGE, f".{type_.name}"
-            _add_message(file, type_, imports)
-        elif type_.kind == "any":
-            name = "Struct" if type_.connect_name == OBJECT else "Value"
-            made.type, made.type_name = _FIELD.TYPE_MESSAGE, f".google.protobuf.{name}"
-            imports.add("google/protobuf/struct.proto")
-        else:
-            raise TypeError(f"{where}: Protobuf has no unions or nested lists. Use json_schema")
+        where = f"{record.name}.{field.name}"
+        _check_field(field, where)
+        holder = _add_field(message, field, number)
+        element = field.type.parts[0] if field.type.kind in ("array", "map") else field.type
+        _set_type(holder, element, imports, where)
+        if element.kind == "decimal" and field.type.kind != "map":  # an entry's fields have no options
+            protobuf_types.set_params(
+                holder.options, {"precision": str(element.precision), "scale": str(element.scale)}
+            )
+            imports.add(META)
+        if element.kind in ("record", "recursion"):
+            _add_message(file, element, imports)
+
+
+def _check_field(field: Field, where: str) -> None:
+    if not _NAME.fullmatch(field.name):
+        raise TypeError(f"{where}: Protobuf allows only letters, digits and underscores in a name")
+    if field.type.wire == "tuple":
+        raise TypeError(f"{where}: Protobuf has no tuples of mixed types. Use a class, or json_schema")
+    if field.type.kind in ("array", "map"):
+        element = field.type.parts[0]
+        if element.nullable and element.kind != "any":
+            raise TypeError(f"{where}: Protobuf has no null in lists and dicts")
+
+
+def _add_field(message: Any, field: Field, number: int) -> Any:
+    """Add a field without its type. Return the descriptor that gets the type: for a map, that of its values."""
+    added = message.field.add(name=field.name, number=number, label=_FIELD.LABEL_OPTIONAL)
+    if field.type.kind in ("array", "map"):
+        added.label = _FIELD.LABEL_REPEATED
+    elif field.type.nullable and field.type.kind in _WRITTEN:
+        added.proto3_optional = True
+        added.oneof_index = len(message.oneof_decl)
+        message.oneof_decl.add(name=f"_{field.name}")
+    if field.type.kind != "map":
+        return added
+    entry_name = "".join(word[:1].upper() + word[1:] for word in field.name.split("_")) + "Entry"
+    _set_message_type(added, f"{message.name}.{entry_name}")
+    entry = message.nested_type.add(name=entry_name)
+    entry.options.map_entry = True
+    entry.field.add(name="key", number=1, label=_FIELD.LABEL_OPTIONAL, type=_FIELD.TYPE_STRING)
+    return entry.field.add(name="value", number=2, label=_FIELD.LABEL_OPTIONAL)
+
+
+def _set_type(holder: Any, type_: Type, imports: set[str], where: str) -> None:
+    if type_.kind in _WRITTEN:
+        holder.type = _FIELD.Type.Value(f"TYPE_{_WRITTEN[type_.kind]}")
+    elif type_.kind in MESSAGES:
+        _set_message_type(holder, MESSAGES[type_.kind])
+        imports.add(protobuf_types.file_of(MESSAGES[type_.kind]))
+    elif type_.kind in ("record", "recursion"):
+        _set_message_type(holder, type_.name)
+    elif type_.kind == "any":
+        _set_message_type(holder, "google.protobuf.Struct" if type_.connect_name == OBJECT else "google.protobuf.Value")
+        imports.add("google/protobuf/struct.proto")
+    else:
+        raise TypeError(f"{where}: Protobuf has no unions or nested lists. Use json_schema")
+
+
+def _set_message_type(holder: Any, full_name: str) -> None:
+    holder.type = _FIELD.TYPE_MESSAGE
+    holder.type_name = f".{full_name}"

@@ -147,10 +147,15 @@ class _Generations:
         """A name that no version has counts as that of the next one. `field` is its descriptor, if it has one."""
         from ottla._schemas.formats.protobuf import replaces
 
-        if name in (names := self.known.get(number, {})) or not names:
-            return names.get(name, 0)
-        old = self._last.get(number)
-        return max(names.values()) + 1 if old is None or (field and replaces(field, old)) else names[old.name]
+        names = self.known.get(number)
+        if not names:
+            return 0
+        if name in names:
+            return names[name]
+        previous = self._last.get(number)
+        if previous is None or (field is not None and replaces(field, previous)):
+            return max(names.values()) + 1
+        return names[previous.name]  # the field was renamed
 
 
 def is_reused(subjects: Sequence[Numbers], message: str, number: int, written: str, name: str, own: Any = None) -> bool:
