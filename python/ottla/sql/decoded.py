@@ -247,30 +247,22 @@ class Rows:
 
     def _registered(self, latest_id: int | None) -> Type:
         """Return the latest version of each kind of record. Without a subject, it has the fields of all versions."""
-        found = _writers(self._codec, self._sample)
+        written = _writers(self._codec, self._sample)
         codec = None if latest_id is None else self._codec(latest_id)
-        is_whole = (
-            sum(map(len, self._sample)) < SAMPLE_RECORDS and sum(b.nbytes for b in self._sample) < SAMPLE_BYTES_MAX
-        )
-        if not is_whole and (
-            not codec or codec.has_several_types or len({type_.name for type_ in found if type_.wire}) > 1
-        ):
+        if self._may_have_other_kinds(codec, written):
             with closing(self._records()) as batches:  # type: ignore[type-var]
-                found = _writers(self._codec, batches) + found
-        if codec is None:
-            return _merged(found)
-        if not has_columns(latest := flattened(codec.type)) or not found:
-            return latest
-        if not latest.wire:  # a JSON Schema has only its title as a name
-            others = [one for one in found if one.fields and one.connect_name not in ("", latest.connect_name)]
-            return _merged([*others, latest]) if latest.fields else latest
-        kinds = [latest] if latest.wire != "message" else []
-        for type_ in (branch for one in found for branch in branches_of(one) if branch.wire in ("record", "message")):
-            if latest.wire == "message":
-                kinds.append(codec.version_of(type_) or type_)
-            elif branch_for(type_, branches_of(latest)) is None:
-                kinds.append(type_)
-        return _merged(kinds or [latest])
+                written = _writers(self._codec, batches) + written
+        return _merged(written) if codec is None else _with_other_kinds(codec, written)
+
+    def _may_have_other_kinds(self, latest: Codec | None, sampled_types: list[Type]) -> bool:
+        """Return whether the records after the sample must be searched for further kinds."""
+        count = sum(batch.num_rows for batch in self._sample)
+        size_bytes = sum(batch.nbytes for batch in self._sample)
+        if count < SAMPLE_RECORDS and size_bytes < SAMPLE_BYTES_MAX:  # the sample is the whole topic
+            return False
+        if latest is None or latest.has_several_types:
+            return True
+        return len({type_.name for type_ in sampled_types if type_.wire}) > 1
 
     def schema(self, metadata: Iterable[str]) -> Any:
         """Return the Arrow schema with the value's columns, and these of `METADATA` and `RAW`."""
@@ -480,6 +472,23 @@ def _writers(codec: Callable[[SchemaId], Codec], batches: Iterable[Any]) -> list
             break
     ids = sorted(found, key=lambda schema_id: schema_id if isinstance(schema_id, int) else 2**32)
     return [type_ for schema_id in ids for type_ in found[schema_id].values()]
+
+
+def _with_other_kinds(codec: Codec, written: list[Type]) -> Type:
+    """Return the type of the latest schema, with the other kinds of records that the topic has."""
+    latest = flattened(codec.type)
+    if not written or not has_columns(latest):
+        return latest
+    if codec.format == "JSON":
+        # A JSON Schema has only its title as a name.
+        others = [type_ for type_ in written if type_.fields and type_.connect_name not in ("", latest.connect_name)]
+        return _merged([*others, latest])
+    records = [branch for type_ in written for branch in branches_of(type_) if branch.wire in ("record", "message")]
+    if codec.format == "PROTOBUF":
+        # The first message of the file counts only if the topic has it.
+        return _merged([codec.version_of(record) or record for record in records] or [latest])
+    others = [record for record in records if branch_for(record, branches_of(latest)) is None]
+    return _merged([latest, *others])
 
 
 def _has_logical(type_: Type) -> bool:
