@@ -28,6 +28,7 @@ OBJECT: Final = "ottla.object"
 _DIALECT: Final = "https://json-schema.org/draft/2020-12/schema"
 _NATIVE: Final = (bytes, datetime.datetime, datetime.date, datetime.time, decimal.Decimal, uuid.UUID)
 _SCALARS: Final = (bool, int, float, str, bytes, datetime.datetime, datetime.date, uuid.UUID)
+_to_builtins: Final = partial(msgspec.to_builtins, builtin_types=_NATIVE, str_keys=True)
 Attributes = dict[str, str | tuple[Any]]
 """For each field of a class, by the name that it is written with: its attribute, or a tuple with its constant value."""
 
@@ -48,7 +49,7 @@ class Model:
 
     def __init__(self, kind: Any) -> None:
         self.kind, self.name = kind, str(getattr(kind, "__name__", kind))
-        self.plain: Callable[[Any], Any] = partial(msgspec.to_builtins, builtin_types=_NATIVE, str_keys=True)
+        self.plain: Callable[[Any], Any] = _to_builtins
         self.from_plain: Callable[[Any], Any]
         self.to_json: Callable[[Any], bytes]
         self.from_json: Callable[[bytes], Any]
@@ -77,16 +78,16 @@ class Model:
     def _use_pydantic(self, own: PydanticType) -> None:
         self.is_direct, self.parses_json = own.is_plain, own.parses_json
         self._document, self._classes = own.json_schema(), own.classes()
-        self.plain = partial(self.plain, enc_hook=import_module("pydantic_core").to_jsonable_python)
+        self.plain = partial(_to_builtins, enc_hook=import_module("pydantic_core").to_jsonable_python)
         validate, self.from_json = own.validator.validate_python, own.validator.validate_json
         if own.is_strict:  # a keyword costs 10 %
             validate = partial(validate, strict=False)
         if own.is_strict and own.ignores_fields:
-            self.from_json = partial(self.from_json, strict=False)
+            self.from_json = partial(own.validator.validate_json, strict=False)
         self.from_plain = _builder(self.kind, "pydantic", own.scalar_fields(), validate)
         options = {"by_alias": True, "warnings": "error", "round_trip": own.parses_json}
         self.to_json = partial(own.serializer.to_json, **options)
-        self._dump = partial(own.serializer.to_python, **options)
+        self._dump: Callable[[Any], Any] = partial(own.serializer.to_python, **options)
         if not own.is_plain:
             self.to_json = _read_back_once(self.name, self.to_json, self.from_json)
             self._dump = _read_back_once(self.name, self._dump, self.from_plain)

@@ -141,7 +141,7 @@ class ProtobufCodec(Codec):
     def _paths(self) -> dict[str, tuple[int, ...]]:
         """The positions of all messages by their full names, outer ones first."""
         found = {}
-        queue = [((index,), message) for index, message in enumerate(self._messages)]
+        queue: list[tuple[tuple[int, ...], Any]] = [((index,), message) for index, message in enumerate(self._messages)]
         for path, message in queue:  # grows
             if not message.GetOptions().map_entry:
                 found[message.full_name] = path

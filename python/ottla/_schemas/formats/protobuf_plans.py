@@ -85,7 +85,7 @@ def _to_moment(convert: Convert, value: Any) -> Mapping[str, int]:
     """Return the fields of a `Date`, a `TimeOfDay` or a `Timestamp`. This is the inverse of `_from_moment`."""
     if isinstance(value, Mapping):
         return value
-    moment = value if isinstance(value, Nanos) else convert(value)
+    moment: Any = value if isinstance(value, Nanos) else convert(value)
     seconds, nanos = divmod(nanoseconds_of(moment), 10**9)
     if isinstance(moment, datetime):
         return {"seconds": seconds, "nanos": nanos}
