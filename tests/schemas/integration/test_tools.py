@@ -13,6 +13,8 @@ import httpx
 import pytest
 from pyarrow import parquet
 
+from ottla._schemas.values import Branch
+from ottla.client import serializers
 from ottla.client.sync import Producer
 from ottla.testing.embedded import EmbeddedBroker
 from tests.kit.console import serving
@@ -127,3 +129,17 @@ def test_the_sql_page_has_limits(broker: EmbeddedBroker, tmp_path: Path) -> None
             assert "time limit of 1.5 s" in query(client, "select sum(hash(range)) from range(1000000000000)")
             large = "select length(repeat('x', 1000000000 + range::int)) from range(1)"
             wait_until(lambda: re.search("needs more memory|lack of memory", query(client, large)), timeout_s=300)
+
+
+@pytest.mark.slow
+def test_consume_is_piped_to_produce_with_a_later_message_and_a_partial_date(broker: EmbeddedBroker) -> None:
+    text = """syntax = "proto3"; import "google/type/date.proto";
+        message Address { string city = 1; } message Person { google.type.Date born = 1; }"""
+    serde = serializers.protobuf(broker.registry_url, text, subject="people-value")
+    data = serde.serialize(Branch.of("Person", {"born": {"month": 3, "day": 14}}))
+    with Producer(broker.bootstrap_servers) as producer:
+        producer.send("people", data)
+    printed = ottla(broker, "consume", "people", "--until-end").stdout
+    assert json.loads(printed) == {"born": {"year": 0, "month": 3, "day": 14}}
+    ottla(broker, "produce", "copied-people", "--subject", "people-value", given=printed)
+    broker.assert_records("copied-people", [data])
