@@ -275,7 +275,8 @@ def _type_for(value: Any, known: Type, codec: Codec, payload: bytes) -> Type:
     declared = flattened(codec.type_of(payload))
     if width_of(known) > width_of(declared) + INFERRED_MAX:
         known = declared
-    wider = widened(known, [value])
+    # A column holds Avro's number for a day after 9999, but Connect needs a `date`. A class's reader marks such values.
+    wider = widened(known, [codec.reader()(payload) if codec.format == "AVRO" else value])
     if wider is not known:
         codec.read(payload)  # only a record that its schema accepts may change a type
     return extended(wider, [value], undeclared=codec.format == "JSON", nanos=False)

@@ -263,3 +263,13 @@ def test_a_query_whose_output_has_begun_names_the_remedy(delivered: Topic, monke
     query = f'set threads = 1; select 0 as x from range(300000) union all select x from "{delivered.name}"'
     ran = delivered.run("sql", query, "--format", "csv")
     assert (ran.status, "offset 3" in ran.err, "--output" in ran.err) == (1, True, True)
+
+
+@pytest.mark.parametrize(
+    ("base", "logical"), [("int", "date"), ("int", "time-millis"), ("long", "local-timestamp-millis")]
+)
+def test_a_converter_keeps_an_avro_time_that_python_lacks(topic: Topic, base: str, logical: str) -> None:  # noqa: F811
+    stored = 2**30 if base == "int" else 2**50
+    field = {"name": "at", "type": {"type": base, "logicalType": logical}}
+    topic.add({"type": "record", "name": "R", "fields": [field]}, {"at": stored})
+    assert topic.file_rows("parquet")[0]["at"] == str(stored)

@@ -23,7 +23,7 @@ from ottla._columns.widening import WIDENED
 from ottla._schemas import types
 from ottla._schemas.logical import LOGICAL, Nanos, logical_type, reader_of, writer_of
 from ottla._schemas.resolution import BRANCH, flattened, has_columns, is_tagged, row_type
-from ottla._schemas.types import ANY, MS, NUMBERS, US, Kind, Type, annotated, branch_names
+from ottla._schemas.types import ANY, MS, NUMBERS, TIMES, US, Kind, Type, annotated, branch_names
 from ottla._schemas.values import Convert, Converter, Mismatch, TooFine, nullable, parse_json_text, same, to_json
 from ottla.connect.schema import (
     DATE,
@@ -195,8 +195,8 @@ def _bare_form(type_: Type, is_json: bool) -> Form:
     schema, convert = (Schema(_SCHEMA_TYPES[kind]), None) if kind in _SCHEMA_TYPES else _scalar(type_)
     if is_json:
         return schema, _from_json(type_, kind, nullable(convert))
-    if type_.wire == "message" and kind in ("date", "time", "timestamp"):
-        return schema, _moment
+    if type_.wire and kind in TIMES and not type_.logical:
+        return schema, _moment if convert is None else lambda value: convert(_moment(value))
     return schema, convert
 
 
@@ -225,8 +225,8 @@ def _decimal_from_json(type_: Type, parse: Convert, check_digits: Convert, value
 
 
 def _moment(value: Any) -> Any:
-    """A codec returns the fields of a Protobuf date or time that Python cannot hold."""
-    if isinstance(value, dict):
+    """A codec returns a date or a time that Python cannot hold as its Protobuf fields, or as Avro's number."""
+    if type(value) in (dict, int):
         raise Mismatch(f"is {value}, which no date or time can hold")
     return value
 
