@@ -188,3 +188,9 @@ def test_a_column_without_a_field_is_reported(broker: EmbeddedBroker, caplog: py
     table = pa.table({"sensor": ["roof"], "Timestamp": [YESTERDAY], "key": [b"k"]})
     send(broker, table, Topic("misspelled", Reading))
     assert "has no field for the columns ['Timestamp']" in caplog.text
+
+
+def test_a_row_of_nulls_in_a_program_s_own_table_deletes_no_key(broker: EmbeddedBroker) -> None:
+    table = pa.table({"key": ["k"], "number": pa.array([None], pa.int64())})
+    with pytest.raises(ValueError, match="number"):
+        send(broker, table, Topic(broker.create_topic(), Account))

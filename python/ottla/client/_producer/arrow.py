@@ -302,6 +302,8 @@ def _has_value(columns: Any, wanted: Type, batch: Any, roles: Roles) -> Any:
     `decode` gives a tombstone a row of nulls. If the value could also be a record of nulls, only a scanned row with a
     key is a tombstone. A table that lacks some of the fields has none, because those may have had values.
     """
+    if roles.of_record.get("key") == "key":  # the program has built this table, and a stray null must not delete a key
+        return None
     if not columns.num_columns or any(column.null_count == 0 for column in columns.columns):
         return None
     fields = row_type(flattened(wanted)).fields if has_columns(flattened(wanted)) else ()
