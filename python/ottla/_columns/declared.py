@@ -17,7 +17,7 @@ from ottla._columns.arrow import arrow_type, type_of_arrow
 from ottla._columns.column_names import METADATA, column_names
 from ottla._columns.decode import decode
 from ottla._columns.groups import by_schema, gathered, with_ids
-from ottla._columns.marks import marked_field, marked_type
+from ottla._columns.marks import field_name_of, marked_field, marked_type, whole_of
 from ottla._columns.records import record_batch
 from ottla._native import RecordSlice
 from ottla._schemas.classes.adapters import with_written_names
@@ -78,8 +78,7 @@ class Declared:
             fields = _fields_of(schema)
             self.of_record = tuple(field.name for field, _ in fields if field.name in _RECORD_COLUMNS)
             fields = [(field, type_) for field, type_ in fields if field.name not in self.of_record]
-            record = Type("record", fields=tuple(Field(field.name, type_) for field, type_ in fields))
-            self._fixed = Columns(record, pa.schema([field for field, _ in fields]))
+            self._fixed = Columns(_type_of_values(fields), pa.schema([field for field, _ in fields]))
         elif hasattr(schema, "DESCRIPTOR"):
             from ottla._schemas.formats.protobuf_types import type_of_message
 
@@ -274,6 +273,13 @@ def _fields_of(schema: Any) -> list[tuple[Any, Type]]:
     return [(field, _as_marked(type_of_arrow(field.type), marked_type(field))) for field in schema]
 
 
+def _type_of_values(columns: list[tuple[Any, Type]]) -> Type:
+    """Return the type of the values that have these columns. Those of a scan may have other names, or be no fields."""
+    if len(columns) == 1 and (whole := whole_of(columns[0][0])) is not None:
+        return columns[0][1] if whole == "decoded" else ANY
+    return Type("record", fields=tuple(Field(field_name_of(column), type_) for column, type_ in columns))
+
+
 def _field_of(name: str, kind: Any) -> tuple[Any, Type]:
     if isinstance(kind, pa.DataType):
         return pa.field(name, kind), type_of_arrow(kind)
@@ -296,6 +302,8 @@ def _as_marked(type_: Type, outline: Type | None) -> Type:
         return type_
     if outline.kind == "any" and type_.kind == "string":
         return ANY
+    if outline.kind == "decimal" and type_.kind == "string":
+        return outline
     if outline.kind == "union" and len(outline.parts) == len(type_.fields):
         pairs = zip(type_.fields, outline.parts, strict=True)
         return replace(outline, parts=tuple(_as_branch(field.type, branch) for field, branch in pairs))

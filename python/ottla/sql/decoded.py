@@ -26,7 +26,7 @@ from ottla._columns.decode import decode
 from ottla._columns.extension import grafted
 from ottla._columns.groups import by_schema, gathered, with_ids, writer_types
 from ottla._columns.inference import inferred
-from ottla._columns.marks import marked_field
+from ottla._columns.marks import Whole, marked_field, with_source
 from ottla._columns.records import record_batch
 from ottla._columns.sampling import sampled, widened_for_json
 from ottla._columns.widening import may_need_widening
@@ -190,8 +190,13 @@ class Rows:
         fields = row_type(self._type).fields
         names = column_names([field.name for field in fields]) if columns is None else columns.schema.names
         self._fields = dict(zip(names, fields, strict=True))
-        inferred_columns = (marked_field(name, field.type) for name, field in self._fields.items())
-        self._columns = pa.schema(list(inferred_columns)) if columns is None else columns.schema
+        self._columns = self._inferred_columns() if columns is None else columns.schema
+
+    def _inferred_columns(self) -> pa.Schema:
+        whole: Whole | None = None
+        if not has_columns(self._type):
+            whole = "undecoded" if self._decode_plain is _decode_whole else "decoded"
+        return pa.schema([with_source(marked_field(name, f.type), f.name, whole) for name, f in self._fields.items()])
 
     def _find_type(self, values: list[bytes]) -> tuple[Type, Callable[..., Any]]:
         """Also return the function that decodes values without a schema id, like `decode` without its codec."""

@@ -10,7 +10,8 @@ import polars as pl
 import pytest
 
 from ottla import scan as scan_topic
-from ottla.client import DecodeError
+from ottla.client import DecodeError, TopicPartition
+from ottla.client.sync import Consumer
 from ottla.connect.connectors.files.formats import RENAMED_FIELDS
 from tests.kit.commands import ottla  # noqa: F401
 from tests.sql.integration.test_alternatives import INTEGER, NUMBER, STRING, event, object_of, present
@@ -122,6 +123,19 @@ def test_a_date_without_a_year_reaches_tables_and_files(topic: Topic) -> None:  
     topic.add(schema, *(values := [{"x": {"year": 0, "month": 3, "day": 14}}, {"x": "2021-03-14"}]))
     for rows in (topic.scan(), topic.table(), *map(topic.file_rows, ("parquet", "avro", "jsonl"))):
         assert differences([{"x": "2020-03-14"}, *values], rows) == []
+
+
+@pytest.mark.parametrize(
+    "values",
+    [[{"_offset": 7}], [[1, "a"], 5], [{"x": 1}, {"x": 10**40}]],
+    ids=["renamed-column", "no-objects", "decimal-as-text"],
+)
+def test_a_consumer_reads_the_columns_of_a_scan(topic: Topic, values: list[Any]) -> None:  # noqa: F811
+    add_plain(topic, *values)
+    columns = scan_topic(topic.name, servers=topic.broker.bootstrap_servers, registry=topic.url).schema
+    with Consumer(topic.broker.bootstrap_servers, auto_offset_reset="earliest") as consumer:
+        consumer.assign([TopicPartition(topic.name, 0)])
+        assert differences(values, next(iter(consumer.arrow(columns))).to_pylist()) == []
 
 
 def test_a_default_of_another_type_is_ignored(topic: Topic) -> None:  # noqa: F811

@@ -69,8 +69,6 @@ def by_sql(topic, count):
 def by_arrow(topic, count):
     """Request the columns that a scan has."""
     columns = ottla.scan(topic, servers=SERVERS, registry=REGISTRY).schema
-    for name in ("_partition", "_offset", "_timestamp", "_key"):
-        columns = columns.remove(columns.get_field_index(name))
     rows = []
     with consumer_of(topic) as consumer:
         for batch in consumer.arrow(columns):
