@@ -293,6 +293,8 @@ class Rows:
         if self._declared is not None and self._chosen is not None:
             other._set_columns(self._declared.widened_for(batch, self._chosen, self._schemas))
         elif other._extend(with_ids(batch).drop_null().to_pylist()):
+            if width_of(other._type) > NODES_MAX:  # its names are data
+                return None
             other._set_columns(None)
         return None if other._columns == self._columns else other
 

@@ -252,6 +252,13 @@ def test_a_query_starts_again_with_a_wider_column(topic: Topic, name: str, monke
     assert [row["x"] for row in json.loads(ran.out)] == cells
 
 
+@pytest.mark.parametrize("format_", ["csv", "parquet"])
+def test_a_query_that_starts_again_writes_its_output_once(topic: Topic, format_: str, monkeypatch: Any) -> None:  # noqa: F811
+    cells = add_late(topic, "list-without-a-schema", monkeypatch)
+    out = topic.run("sql", f'select x from "{topic.name}"', "--format", format_).out
+    assert getattr(pl, f"read_{format_}")(out)["x"].to_list() == cells
+
+
 @pytest.fixture
 def delivered(topic: Topic, monkeypatch: pytest.MonkeyPatch) -> Topic:  # noqa: F811
     """A topic whose misfit is in the second batch of its only reading."""

@@ -18,8 +18,6 @@ from ottla.connect.connectors.sql_sink.widening import ColumnType, bit_text, sto
 
 log = logging.getLogger("ottla.connect.sql_sink")
 
-_ALWAYS_FITS: Final = frozenset(("boolean", "double", "int64", "json", "string", "zoned", "timestamp", "date"))
-"""A cell of these kinds needs no check in a column of the same kind."""
 _ESCAPED_NUL: Final = re.compile(r"(?<!\\)(?:\\\\)*+\\u0000")
 
 
@@ -67,7 +65,7 @@ class TableColumns:
 
     def _fit_cell(self, write: Write, name: str, cell: Cell) -> None:
         column = self._type_of(name) or ColumnType("")
-        is_usual = cell.kind == column.kind and cell.kind in _ALWAYS_FITS and not column.is_unsigned
+        is_usual = cell.kind == column.kind and cell.kind not in ("bits", "decimal") and not column.is_unsigned
         if is_usual and not self._has_rejected_nul(cell):
             return
         cells = write.key if name in write.key else write.values

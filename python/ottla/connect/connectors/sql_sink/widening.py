@@ -149,6 +149,8 @@ def _as_number(column: ColumnType, cell: Cell) -> Cell | None:
         return cell if is_number else None
     if cell.kind not in _NUMBERS:
         return cell
+    if type(cell.value) is int and column.kind in _INTEGER_BITS:
+        return cell if cell.value in _integer_range(column) else None
     if not (number := Decimal(str(cell.value))).is_finite():
         return cell if column.kind not in _INTEGER_BITS else None
     if not _holds_number(column, number, cell):
@@ -170,9 +172,13 @@ def _holds_number(column: ColumnType, number: Decimal, cell: Cell) -> bool:
             return True
         is_in_range = number.is_zero() or number.adjusted() < column.precision - column.scale
         return is_in_range and _has_places(number, column.scale)
+    bounds = _integer_range(column)
+    return bounds.start <= number < bounds.stop and _has_places(number, 0)
+
+
+def _integer_range(column: ColumnType) -> range:
     bits = _INTEGER_BITS[column.kind]
-    least, end = (0, 2**bits) if column.is_unsigned else (-(2 ** (bits - 1)), 2 ** (bits - 1))
-    return least <= number < end and _has_places(number, 0)
+    return range(2**bits) if column.is_unsigned else range(-(2 ** (bits - 1)), 2 ** (bits - 1))
 
 
 def _single(value: float) -> float:
