@@ -205,10 +205,18 @@ def test_protobuf_cells_are_the_values_of_the_library(syntax: str, first: Any, s
 
 
 def test_the_parts_of_a_nested_message_are_merged() -> None:
-    codec = protobuf("message R {I i = 1;} message I {int32 a = 1; repeated int32 b = 2; oneof o {I2 x = 3; bool y = 4;}} message I2 {int32 n = 1;}")  # fmt: skip
+    codec = protobuf("""
+        message R {Inner i = 1;}
+        message Inner {int32 a = 1; repeated int32 b = 2; oneof choice {Deep x = 3; bool y = 4;}}
+        message Deep {int32 n = 1;}""")
     parts = [{"a": 1, "b": [1], "x": {"n": 1}}, {"b": [2], "y": True}, {"x": {}}]
     payload = b"\0" + b"".join(codec.write({"i": part})[1:] for part in parts)
     assert rows(codec, [payload]) == [{"i": {"a": 1, "b": [1, 2], "x": {"n": 0}, "y": None}}]
+
+
+def test_two_halves_of_a_character_are_not_text() -> None:
+    with pytest.raises(ValueError, match="'text' is not UTF-8"):
+        rows(avro(record("R", text="string")), [b"\2\xc3", b"\2\xa9"])
 
 
 @pytest.mark.parametrize("year", [1, 2263, 9999])
@@ -278,11 +286,14 @@ JSON_TEXTS = r"""
     null true false nul 0 -0 -0.0 01 - 1. .5 1e 1.0 1.50 -1.505 1e2 1E-400 1e400 0.0000001 0.1234567890123456789 NaN
     16777217 2147483648 9007199254740993 -9223372036854775808 9223372036854775808 18446744073709551616 86400000 3.5e38
     999999999999999999999999999999999999.99 9999999999999999999999999999999999999 9223372036825200000
-    "" "a" "5" "true" "1.5" "-0" "1." "YQ==" "é\n\"\\\/\b\f\r\t" "\u00e9\ud83d\ude00\u0000" "\ud83d" "\ude00\ud83d" "\x" "\u12"
+    "" "a" "5" "true" "1.5" "-0" "1." "YQ==" "é\n\"\\\/\b\f\r\t" "\u00e9\ud83d\ude00\u0000"
+    "\ud83d" "\ude00\ud83d" "\x" "\u12"
     "2024-02-29" "2026-02-29" "0000-01-01" "2024-02-29Z" "23:59:59" "24:00:00" "23:59:60" "00:00:00.5+01:00" "12:00:00Z"
     "2026-01-02T03:04:05" "2026-01-02T03:04:05.123456-05:30" "2026-01-02T03:04:05.123456789Z" "2026-01-02t03:04:05z"
-    "0001-01-01T00:00:00+01:00" "9999-12-31T23:59:59.999999Z" "1969-12-31T23:59:59.5Z" "2026-01-02T03:04:05.Z" "infinity"
-    [] [1,null] [1,] [1,"a"] [[1]] {} {"a":null} {"a":1,"a":2} {"\u0061":1} {"c":1} {"a":"x","b":"y"} {"a":1,} {"a"} {a:1}
+    "0001-01-01T00:00:00+01:00" "9999-12-31T23:59:59.999999Z" "1969-12-31T23:59:59.5Z" "2026-01-02T03:04:05.Z"
+    "infinity"
+    [] [1,null] [1,] [1,"a"] [[1]] {} {"a":null} {"a":1,"a":2} {"\u0061":1} {"c":1}
+    {"a":"x","b":"y"} {"a":1,} {"a"} {a:1}
 """.split()  # noqa: SIM905
 
 

@@ -20,6 +20,7 @@ from msgspec.structs import replace
 from ottla._columns.arrow import array_of, arrow_type
 from ottla._columns.cells import Budget, column_unit_ns, is_json_text, is_text_decimal, row_bytes
 from ottla._columns.extension import nanos_fields, with_nanos_apart
+from ottla._columns.groups import WriterGroup, shared_buffers
 from ottla._native import ColumnBuffers, PlanReader, read_columns
 from ottla._schemas.logical import LOGICAL, logical_type
 from ottla._schemas.types import NANOS, TIMES, US, Field, Kind, Type, branch_names
@@ -162,19 +163,19 @@ class Builder(Struct, frozen=True, kw_only=True):
             return "message"
         return "text" if stored.kind == "string" else "number"
 
-    def fill(self, column: Column, payloads: pa.BinaryArray) -> ColumnBuffers:
-        """Decode payloads, of which none is null.
+    def fill(self, column: Column, group: WriterGroup) -> ColumnBuffers:
+        """Decode the payloads of a group.
 
         Raises:
             ValueError: A payload is malformed, or the budget is exceeded.
         """
-        self.budget.spend(len(payloads) * row_bytes(column.type))
-        _, offsets, data = payloads.buffers()
+        self.budget.spend(len(group.payloads) * row_bytes(column.type))
         buffers, spent_bytes = read_columns(
             self.reader,
             column,
-            _view(offsets.slice(4 * payloads.offset, 4 * (len(payloads) + 1))),
-            _view(data or b""),
+            *shared_buffers(group.payloads),
+            start=len(group.indexes),
+            allocate=pa.allocate_buffer,
             budget_bytes=self.budget.left,
             is_strict=self.is_strict,
         )
@@ -268,28 +269,19 @@ def each_column(buffers: ColumnBuffers) -> Iterator[ColumnBuffers]:
         pending += found.children
 
 
-def _view(buffer: pa.Buffer | bytes) -> memoryview:
-    """The extension shares memory only if it is read-only, and of unsigned bytes."""
-    return memoryview(buffer).cast("B").toreadonly()
-
-
-def _buffer(data: bytes | None) -> pa.Buffer | None:
-    return None if data is None else pa.py_buffer(data)
-
-
-def _int32(data: bytes | None, length: int) -> pa.Int32Array:
-    return pa.Array.from_buffers(pa.int32(), length, [None, _buffer(data)])
+def _int32(data: pa.Buffer | None, length: int) -> pa.Int32Array:
+    return pa.Array.from_buffers(pa.int32(), length, [None, data])
 
 
 def _null_mask(buffers: ColumnBuffers) -> pa.BooleanArray | None:
     if buffers.validity is None:
         return None
-    return pc.invert(pa.Array.from_buffers(pa.bool_(), buffers.length, [None, _buffer(buffers.validity)]))
+    return pc.invert(pa.Array.from_buffers(pa.bool_(), buffers.length, [None, buffers.validity]))
 
 
 def _scalars(column: Column, buffers: ColumnBuffers) -> _Arrays:
-    offsets = [] if buffers.offsets is None else [_buffer(buffers.offsets)]
-    layout = [_buffer(buffers.validity), *offsets, _buffer(buffers.data)]
+    offsets = [] if buffers.offsets is None else [buffers.offsets]
+    layout = [buffers.validity, *offsets, buffers.data]
     values = pa.Array.from_buffers(arrow_type(column.type), buffers.length, layout)
     if buffers.nanos is None:
         return _Arrays(values)
@@ -299,7 +291,7 @@ def _scalars(column: Column, buffers: ColumnBuffers) -> _Arrays:
 
 def _struct(children: Mapping[str, pa.Array], buffers: ColumnBuffers) -> pa.StructArray:
     kind = pa.struct([(name, child.type) for name, child in children.items()])
-    return pa.Array.from_buffers(kind, buffers.length, [_buffer(buffers.validity)], children=list(children.values()))
+    return pa.Array.from_buffers(kind, buffers.length, [buffers.validity], children=list(children.values()))
 
 
 def _lists(buffers: ColumnBuffers, elements: _Arrays) -> _Arrays:

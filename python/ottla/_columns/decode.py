@@ -61,6 +61,7 @@ def decode(
     Raises:
         ValueError: A payload is invalid or does not fit, or the columns would be too large for one batch.
     """
+    payloads = payloads.cast(pa.binary())  # the builder reads offsets of 32 bits
     reader = flattened(reader)
     row = row_type(reader)
     if columns is not None:
@@ -97,7 +98,7 @@ class _Decoder(NamedTuple):
             wanted = self._binary_fields(group.writer)
             builder = Builder(reader=codec.plan_of(group.indexes), budget=self.budget)
             column = builder.row(wanted) if self._is_row(wanted) else builder.column(wanted)
-            buffers = builder.fill(column, group.payloads)
+            buffers = builder.fill(column, group)
             array = builder.array(column, buffers)
             _report(codec.format, buffers)
         return self._resolved(array, wanted)
@@ -138,7 +139,7 @@ class _Decoder(NamedTuple):
         wanted = self._json_fields(group.writer, has_schema=codec is not None, is_whole=may_show_validity)
         builder = Builder(reader=None, budget=self.budget, is_strict=self.is_strict, is_exact=may_show_validity)
         column = builder.row(wanted) if self._is_row(wanted) else builder.column(wanted)
-        buffers = builder.fill(column, group.payloads)
+        buffers = builder.fill(column, group)
         has_doubts = not may_show_validity or any(
             one.deferred_count or one.has_other_fields or one.has_repeated_keys for one in each_column(buffers)
         )

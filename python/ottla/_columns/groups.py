@@ -3,19 +3,20 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, TypeAlias
 
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from ottla._native import without_prefix
 from ottla._schemas.formats.codec import Codec
 from ottla._schemas.registry.framing import ID_HEADERS, SchemaId, framed, is_framed, split_id
 from ottla._schemas.resolution import flattened
 from ottla._schemas.types import Type
 
-Positions = pa.UInt64Array | None
+Positions: TypeAlias = pa.UInt64Array | None
 """The ascending positions of some rows of a batch, or None for all rows."""
-Part = tuple[Positions, pa.Array]
+Part: TypeAlias = tuple[Positions, pa.Array]
 """Some rows of a column."""
 _FRAMED: Final = r"(?s)^(\x00.{4}|\x01.{16})"
 """What `is_framed` accepts."""
@@ -30,7 +31,7 @@ class SchemaGroup(NamedTuple):
 
 
 class WriterGroup(NamedTuple):
-    """The payloads of one type. `indexes` is Protobuf's position of the message type, which `payloads` then lacks."""
+    """The payloads of one type. `indexes` is Protobuf's position of the message type, with which each begins."""
 
     writer: Type
     indexes: bytes
@@ -41,9 +42,9 @@ class WriterGroup(NamedTuple):
 def with_ids(batch: pa.RecordBatch, *, is_key: bool = False) -> pa.BinaryArray:
     """Return the keys or the values of undecoded records, with the schema ids of their headers in front."""
     column, headers, name = batch["key" if is_key else "value"], batch["headers"], ID_HEADERS[is_key]
-    entries = headers.flatten()
-    if not len(entries):
+    if not len(headers.values):
         return column
+    entries = headers.flatten()
     is_id = pc.equal(entries.field("key"), name)
     if not is_id.true_count:
         return column
@@ -63,7 +64,7 @@ def by_schema(values: pa.BinaryArray) -> Iterator[SchemaGroup]:
     def prefix_of(data: bytes) -> bytes | None:
         return data[: len(data) - len(split_id(data)[1])] if is_framed(data) else None
 
-    for prefix, positions, payloads in _by_prefix(values, prefix_of):
+    for prefix, positions, payloads in _by_prefix(values, prefix_of, _without):
         yield SchemaGroup(split_id(prefix)[0] if prefix else None, positions, payloads)
 
 
@@ -77,7 +78,7 @@ def by_writer(codec: Codec | Type, payloads: pa.BinaryArray) -> Iterator[WriterG
 
         return payload[: read_indexes(payload)[1]]
 
-    for indexes, positions, group in _by_prefix(payloads, indexes_of):
+    for indexes, positions, group in _by_prefix(payloads, indexes_of, _beginning_with):
         writer = codec if isinstance(codec, Type) else codec.type_of(indexes)
         yield WriterGroup(flattened(writer), indexes, positions, group)
 
@@ -98,40 +99,61 @@ def gathered(parts: Sequence[Part], length: int, kind: pa.DataType) -> pa.Array:
     return pa.concat_arrays(columns).take(order)
 
 
+def shared_buffers(values: pa.BinaryArray) -> tuple[memoryview, memoryview]:
+    """Return a column's offsets and data as read-only views of unsigned bytes, which the extension does not copy."""
+    _, all_offsets, data = values.buffers()
+    offsets = all_offsets.slice(4 * values.offset, 4 * (len(values) + 1))
+    return memoryview(offsets).cast("B").toreadonly(), memoryview(data or b"").cast("B").toreadonly()
+
+
 def _all_positions(length: int) -> pa.UInt64Array:
     return pc.indices_nonzero(pa.repeat(True, length))
 
 
 def _by_prefix(
-    values: pa.BinaryArray, prefix_of: Callable[[bytes], bytes | None]
+    values: pa.BinaryArray,
+    prefix_of: Callable[[bytes], bytes | None],
+    payloads_of: Callable[[bytes | None, pa.BinaryArray], pa.BinaryArray | None],
 ) -> Iterator[tuple[bytes, Positions, pa.BinaryArray]]:
-    """Group the values that are not null by a prefix, and remove it. None stands for all without a schema id."""
+    """Group the values that are not null by a prefix. The prefix None stands for all without a schema id.
+
+    `payloads_of` returns what to yield for values that all have a prefix, and None for other values.
+    """
     positions = None
     if values.null_count:
         positions = pc.indices_nonzero(values.is_valid())
         values = values.drop_null()
     while len(values):
         prefix = prefix_of(values[0].as_py())
-        matches = _matches(values, prefix)
-        if matches is None or not matches.false_count:
-            yield prefix or b"", positions, _without(prefix, values)
+        if (whole := payloads_of(prefix, values)) is not None:
+            yield prefix or b"", positions, whole
             return
+        matches = _are_unframed(values) if prefix is None else pc.starts_with(values, prefix)
         if positions is None:
             positions = _all_positions(len(values))
-        yield prefix or b"", positions.filter(matches), _without(prefix, values.filter(matches))
+        yield prefix or b"", positions.filter(matches), payloads_of(prefix or b"", values.filter(matches))
         others = pc.invert(matches)
         positions, values = positions.filter(others), values.filter(others)
 
 
-def _matches(values: pa.BinaryArray, prefix: bytes | None) -> pa.BooleanArray | None:
-    """Return which values have a prefix, or None if all do."""
-    if prefix is not None:
-        return pc.starts_with(values, prefix) if prefix else None
+def _are_unframed(values: pa.BinaryArray) -> pa.BooleanArray:
     # Text never begins with 0 or 1, so it needs no regular expression.
-    if not pc.less(values, pa.scalar(b"\2")).true_count:
+    is_text = pc.greater_equal(values, pa.scalar(b"\2"))
+    return pc.invert(pc.match_substring_regex(values, _FRAMED)) if is_text.false_count else is_text
+
+
+def _beginning_with(prefix: bytes | None, values: pa.BinaryArray) -> pa.BinaryArray | None:
+    return None if prefix and pc.starts_with(values, prefix).false_count else values
+
+
+def _without(prefix: bytes | None, values: pa.BinaryArray) -> pa.BinaryArray | None:
+    """Remove a prefix from values that are not null, or return None unless all have it."""
+    if prefix is None:
+        return None if _are_unframed(values).false_count else values
+    if not prefix:
+        return values
+    both = without_prefix(prefix, *shared_buffers(values), pa.allocate_buffer)
+    if both is None:
         return None
-    return pc.invert(pc.match_substring_regex(values, _FRAMED))
-
-
-def _without(prefix: bytes | None, values: pa.BinaryArray) -> pa.BinaryArray:
-    return pc.binary_replace_slice(values, 0, len(prefix), b"") if prefix else values
+    offsets_bytes = 4 * (len(values) + 1)
+    return pa.Array.from_buffers(pa.binary(), len(values), [None, both[:offsets_bytes], both[offsets_bytes:]])

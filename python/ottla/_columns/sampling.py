@@ -8,6 +8,8 @@ from typing import Any
 
 import pyarrow as pa
 
+from ottla._columns.builder import Builder, each_column
+from ottla._columns.cells import Budget
 from ottla._columns.extension import extended, has_clocks
 from ottla._columns.groups import WriterGroup, by_writer
 from ottla._columns.widening import may_need_widening, widened
@@ -34,8 +36,20 @@ def _holding(codec: Codec | Type, group: WriterGroup) -> Type:
         return _extended_if_valid(wider, values, undeclared=True)
     if not (has_clocks(writer) or may_need_widening(writer)):
         return writer
-    values = _read_valid(lambda payload: codec.read_branches(group.indexes + payload), payloads)
+    if _fit_natively(codec, group):
+        return writer
+    values = _read_valid(codec.read_branches, payloads)
     return _extended_if_valid(widened(writer, values), values, undeclared=False)
+
+
+def _fit_natively(codec: Codec, group: WriterGroup) -> bool:
+    """Return whether the builder defers no cell. Then all values fit, which it finds out far faster than Python."""
+    builder = Builder(reader=codec.plan_of(group.indexes), budget=Budget())
+    try:
+        buffers = builder.fill(builder.column(group.writer), group)
+    except ValueError:
+        return False
+    return not any(column.deferred_count for column in each_column(buffers))
 
 
 def widened_for_json(type_: Type, codec: Codec, payloads: pa.BinaryArray) -> Type:

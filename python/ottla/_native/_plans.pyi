@@ -3,6 +3,8 @@
 from collections.abc import Callable, Sequence
 from typing import Any, final
 
+import pyarrow as pa
+
 from ottla._columns.builder import Column
 from ottla._schemas.formats.plan import Node
 
@@ -79,19 +81,19 @@ class ColumnBuffers:
     @property
     def length(self) -> int: ...
     @property
-    def validity(self) -> bytes | None: ...
+    def validity(self) -> pa.Buffer | None: ...
     @property
-    def offsets(self) -> bytes | None: ...
+    def offsets(self) -> pa.Buffer | None: ...
     @property
-    def data(self) -> bytes: ...
+    def data(self) -> pa.Buffer: ...
     @property
     def children(self) -> list[ColumnBuffers]: ...
     @property
-    def nanos(self) -> bytes | None:
+    def nanos(self) -> pa.Buffer | None:
         """As int32, each time's fraction of a second, or 0 if microseconds suffice. None if they suffice for all."""
 
     @property
-    def order(self) -> bytes | None:
+    def order(self) -> pa.Buffer | None:
         """As int32, the index of each cell if the deferred ones are appended to the column. None without any."""
 
     @property
@@ -117,6 +119,8 @@ def read_columns(
     offsets: memoryview,
     data: memoryview,
     *,
+    start: int,
+    allocate: Callable[[int], pa.Buffer],
     budget_bytes: int,
     is_strict: bool,
 ) -> tuple[ColumnBuffers | None, int]:
@@ -127,6 +131,8 @@ def read_columns(
         column: The column to fill. Fields that it has no child for are skipped.
         offsets: Where each payload begins, and where the last one ends, as int32.
         data: The payloads.
+        start: The bytes to skip in each payload.
+        allocate: Returns a writable buffer of a size.
         budget_bytes: The limit for the elements of lists and maps, each of which counts as `element_bytes`.
         is_strict: A JSON payload with a field that has no column is deferred.
 
@@ -135,4 +141,12 @@ def read_columns(
 
     Raises:
         ValueError: An Avro or Protobuf payload is malformed. Malformed JSON is deferred.
+    """
+
+def without_prefix(
+    prefix: bytes, offsets: memoryview, data: memoryview, allocate: Callable[[int], pa.Buffer]
+) -> pa.Buffer | None:
+    """Remove a prefix from the payloads of a binary column, or return None unless all have it. It releases the GIL.
+
+    The result has the new offsets, and then the new data. The arguments are as for `read_columns`.
     """

@@ -194,9 +194,6 @@ class RecordSlice:
     def has_header(self, name: str) -> bool:
         """Return whether any record has a header with this name."""
 
-    def json_lines(self) -> bytes:
-        """Return the values, one per line, with `{}` for a null value."""
-
     def __arrow_c_array__(self, requested_schema: object = None) -> tuple[object, object]:
         """Export the columns key, value, offset, timestamp, partition and headers as Arrow PyCapsules.
 

@@ -293,13 +293,14 @@ fn varint<E>(data: &mut &[u8]) -> Outcome<u64, E> {
 
 fn long_varint<E>(data: &mut &[u8]) -> Outcome<u64, E> {
     let mut number = 0;
-    for shift in 0..10 {
-        let byte = take(data, 1)?[0];
-        number |= u64::from(byte & 0x7F) << (shift * 7);
-        if byte < 0x80 {
+    for (at, byte) in data.iter().take(10).enumerate() {
+        number |= u64::from(byte & 0x7F) << (at * 7);
+        if *byte < 0x80 {
+            *data = &data[at + 1..];
             return Ok(number);
         }
     }
+    take(data, 10)?;
     fail("has a number of more than ten bytes")
 }
 

@@ -31,6 +31,7 @@ pub fn fields_max(bytes: usize) -> usize {
 }
 
 /// Returns the wire type of a node's values. A call stands for a message or a text.
+#[inline]
 pub fn wire_type<C>(node: &Node<C>) -> u64 {
     match (node.kind, node.encoding) {
         (Kind::Float, _) | (Kind::Int | Kind::UnsignedInt, Encoding::Fixed) => wire::FIXED32,
@@ -67,7 +68,8 @@ pub(crate) struct Item<'a> {
     pub bytes: &'a [u8],
 }
 
-#[inline]
+#[allow(clippy::inline_always)] // a call would cost as much as the number
+#[inline(always)]
 pub(crate) fn bits<E>(data: &mut &[u8], wire: u64) -> Outcome<u64, E> {
     match wire {
         wire::VARINT => varint(data),
@@ -131,6 +133,7 @@ pub(crate) fn symbol<C>(node: &Node<C>, bits: u64) -> Option<&Part<C>> {
     at.ok().map(|at| &node.parts[at])
 }
 
+#[inline]
 pub(crate) fn is_ignored<C>(node: &Node<C>, bits: u64) -> bool {
     node.encoding == Encoding::Closed && symbol(node, bits).is_none()
 }

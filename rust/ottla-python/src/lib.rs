@@ -44,7 +44,9 @@ mod _native {
     use pyo3::types::PyDict;
 
     #[pymodule_export]
-    use crate::codec::{ColumnBuffers, InstanceBuilder, PlanReader, PlanWriter, SchemaReader, read_columns};
+    use crate::codec::{
+        ColumnBuffers, InstanceBuilder, PlanReader, PlanWriter, SchemaReader, read_columns, without_prefix,
+    };
     #[pymodule_export]
     use crate::commits::CommitGate;
     #[pymodule_export]

@@ -13,7 +13,7 @@ use arrow_schema::{ArrowError, DataType, Field, TimeUnit};
 use ottla_record::records::Record;
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
-use pyo3::types::{PyBytes, PyCapsule, PyString};
+use pyo3::types::{PyCapsule, PyString};
 
 use crate::fetched::{Batch, ConsumerRecord};
 
@@ -32,10 +32,12 @@ impl RecordSlice {
     fn columns(&self) -> Result<ArrayData, ArrowError> {
         let count = self.__len__();
         let (mut keys, mut values) = (Binary::new(count), Binary::new(count));
-        let first_bytes = self.rows().next().and_then(|(_, record)| record.value);
-        values
-            .data
-            .reserve(count * first_bytes.map_or(0, <[u8]>::len).min(1024));
+        // The values are usually most of the records' bytes. A buffer that grows would be copied to new pages.
+        let sizes = self
+            .runs
+            .iter()
+            .map(|(batch, range)| batch.records.size_bytes(range.clone()));
+        values.data.reserve(sizes.sum());
         let (mut header_keys, mut header_values) = (Binary::new(0), Binary::new(0));
         let (mut offsets, mut timestamps) = (Vec::with_capacity(count), Vec::with_capacity(count));
         let (mut partitions, mut header_ends) = (Vec::with_capacity(count), Vec::with_capacity(count + 1));
@@ -120,7 +122,12 @@ impl RecordSlice {
                     || offset.is_some_and(|offset| batch.records.offset(&record) >= offset)
                     || timestamp_ms.is_some_and(|at_ms| batch.records.timestamp_ms(&record) >= at_ms)
             };
-            let cut = range.clone().find(has_reached).unwrap_or(range.end);
+            // Offsets increase, so only a time needs each record to be parsed.
+            let cut = if timestamp_ms.is_none() && !has_reached(&(range.end - 1)) {
+                range.end
+            } else {
+                range.clone().find(has_reached).unwrap_or(range.end)
+            };
             before.extend((cut > range.start).then(|| (Arc::clone(batch), range.start..cut)));
             after.extend((cut < range.end).then(|| (Arc::clone(batch), cut..range.end)));
         }
@@ -138,16 +145,6 @@ impl RecordSlice {
         self.rows().any(|(_, record)| {
             !record.headers.is_empty() && record.headers.iter().any(|(key, _)| key == name.as_bytes())
         })
-    }
-
-    fn json_lines<'py>(&self, py: Python<'py>) -> Bound<'py, PyBytes> {
-        let mut lines = Vec::new();
-        for (_, record) in self.rows() {
-            let value = record.value.unwrap_or(b"{}");
-            lines.extend(value.iter().map(|&byte| if byte == b'\n' { b' ' } else { byte }));
-            lines.push(b'\n');
-        }
-        PyBytes::new(py, &lines)
     }
 
     #[pyo3(signature = (requested_schema=None))]

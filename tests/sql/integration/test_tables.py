@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import logging
 import socket
 from collections.abc import Iterable
 from dataclasses import replace
@@ -57,6 +58,19 @@ def test_what_connect_wrote_is_read_and_written_back(broker: EmbeddedBroker, con
     assert run(broker, f'select after.day from "{topic}" where after.price > 1')[0] == [(row["day"],)]
     serde = serializers.registered(broker.registry_url, subject=f"{topic}-value")
     assert writer.from_bytes(topic, serde.serialize(serde.deserialize(data)))[1] == {"after": row}
+
+
+def test_a_query_decodes_only_the_columns_that_it_uses(
+    broker: EmbeddedBroker, caplog: pytest.LogCaptureFixture
+) -> None:
+    topic = broker.create_topic()
+    schema = {"type": "record", "name": "R", "fields": [{"name": name, "type": "int"} for name in "abcd"]}
+    serde = serializers.avro(broker.registry_url, schema, subject=f"{topic}-value")
+    write(broker, topic, [serde.serialize(dict.fromkeys("abcd", n)) for n in (1, 2)])
+    with caplog.at_level(logging.DEBUG, "ottla.client.decoders"):
+        assert run(broker, f'select sum(b) from "{topic}" where d > 1')[0] == [(2,)]
+    reports = [each.getMessage() for each in caplog.records if each.name == "ottla.client.decoders"]
+    assert reports == ["native AVRO decoded 2 records into 2 columns, and Python converted 0 values"]
 
 
 def test_old_records_follow_the_latest_schema(broker: EmbeddedBroker) -> None:

@@ -42,7 +42,7 @@ impl Reader<'_> {
             }
             Kind::Float => column.push_float(f32::from_le_bytes(take_array(data)?)),
             Kind::Double => column.push_double(f64::from_le_bytes(take_array(data)?)),
-            Kind::String | Kind::Uuid => column.push_unchecked_text(bytes(data, None)?),
+            Kind::String | Kind::Uuid => column.push_text(bytes(data, None)?),
             Kind::Bytes | Kind::Decimal => column.push_bytes(bytes(data, node.size)?),
             Kind::Enum => {
                 let symbol = node.parts.get(long(data)? as usize);
@@ -139,8 +139,8 @@ impl Reader<'_> {
                     self.value(element, data, child, depth)?;
                     continue;
                 }
-                if child.children[0].push_unchecked_text(bytes(data, None)?).is_none() {
-                    return fail("has a key that is not UTF-8");
+                if child.children[0].push_text(bytes(data, None)?).is_none() {
+                    return fail("has keys of text, and its column has others");
                 }
                 self.value(element, data, &mut child.children[1], depth)?;
                 child.len += 1;

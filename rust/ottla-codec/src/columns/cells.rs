@@ -18,8 +18,9 @@ pub fn unscaled_of(bytes: &[u8]) -> Option<i128> {
 }
 
 #[allow(clippy::unnecessary_wraps)] // all of them are used alike
+#[allow(clippy::inline_always)] // a call would cost as much as the cell
 impl Column {
-    #[inline]
+    #[inline(always)]
     fn push_fixed<const N: usize>(&mut self, bytes: [u8; N]) -> Option<()> {
         self.data.extend_from_slice(&bytes);
         self.len += 1;
@@ -27,7 +28,7 @@ impl Column {
     }
 
     /// Adds the bytes to a column that has offsets, without checking them.
-    #[inline]
+    #[inline(always)]
     pub(super) fn push_variable(&mut self, bytes: &[u8]) -> Option<()> {
         self.data.extend_from_slice(bytes);
         self.offsets.push(self.data.len() as i32);
@@ -35,7 +36,7 @@ impl Column {
         Some(())
     }
 
-    #[inline]
+    #[inline(always)]
     pub(super) fn push_boolean(&mut self, value: bool) -> Option<()> {
         match self.spec.layout {
             Layout::Boolean => self.push_fixed([value.into()]),
@@ -43,7 +44,7 @@ impl Column {
         }
     }
 
-    #[inline]
+    #[inline(always)]
     pub(super) fn push_signed(&mut self, number: i64) -> Option<()> {
         match self.spec.layout {
             Layout::Long => self.push_fixed(number.to_ne_bytes()),
@@ -72,7 +73,7 @@ impl Column {
         }
     }
 
-    #[inline]
+    #[inline(always)]
     pub(super) fn push_double(&mut self, number: f64) -> Option<()> {
         match self.spec.layout {
             Layout::Double => self.push_fixed(number.to_ne_bytes()),
@@ -88,17 +89,8 @@ impl Column {
         }
     }
 
-    /// Adds text that may not be UTF-8.
-    #[inline]
-    pub(super) fn push_unchecked_text(&mut self, bytes: &[u8]) -> Option<()> {
-        if bytes.is_ascii() || str::from_utf8(bytes).is_ok() {
-            return self.push_text(bytes);
-        }
-        None
-    }
-
-    /// Adds UTF-8.
-    #[inline]
+    /// Adds text. `finish` checks that the whole column is UTF-8, which is faster than checking each cell.
+    #[inline(always)]
     pub(super) fn push_text(&mut self, bytes: &[u8]) -> Option<()> {
         match self.spec.layout {
             Layout::Text => self.push_variable(bytes),
@@ -162,9 +154,10 @@ impl Column {
     pub(super) fn push_decimal(&mut self, unscaled: i128, scale: i32) -> Option<()> {
         match self.spec.layout {
             Layout::Decimal => {
-                let number = match u32::try_from(self.spec.scale.max(0).checked_sub(scale)?).ok()? {
-                    0 => unscaled,
-                    places => unscaled.checked_mul(10_i128.checked_pow(places)?)?,
+                let places = u32::try_from(self.spec.scale.max(0).checked_sub(scale)?).ok()?;
+                let number = match (i64::try_from(unscaled), 10_i64.checked_pow(places)) {
+                    (Ok(narrow), Some(factor)) => i128::from(narrow) * i128::from(factor), // one instruction
+                    _ => unscaled.checked_mul(10_i128.checked_pow(places)?)?,
                 };
                 (number.unsigned_abs() < DECIMAL_LIMIT).then_some(())?;
                 self.push_fixed(number.to_ne_bytes())

@@ -420,7 +420,7 @@ fn magnitude(digits: &[u8]) -> Option<u64> {
     digits.iter().try_fold(0, append)
 }
 
-/// Returns the nearest double, unless the number is an integer above `exact_max` or has more digits than a double.
+/// Returns the nearest double, unless the number is an integer above `exact_max` or beyond a double's digits or range.
 #[inline]
 fn double(number: Number<'_>, exact_max: u64) -> Option<f64> {
     if number.is_integer {
@@ -438,5 +438,6 @@ fn double(number: Number<'_>, exact_max: u64) -> Option<f64> {
         }
     }
     let parsed = str::from_utf8(number.text).ok()?.parse::<f64>().ok()?;
-    parsed.is_finite().then_some(parsed)
+    let is_zero = || !number.text.iter().any(|byte| matches!(byte, b'1'..=b'9'));
+    (parsed.is_normal() || is_zero()).then_some(parsed)
 }

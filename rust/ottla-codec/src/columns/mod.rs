@@ -13,7 +13,7 @@ mod text;
 
 use std::collections::HashSet;
 
-use crate::{Fault, Node, Problem};
+use crate::{Fault, Node, Problem, fail};
 
 /// A map with more keys is searched for a repeated one by hashing.
 const COMPARED_MAX: usize = 16;
@@ -232,6 +232,42 @@ fn too_large() -> Box<Fault<TooLarge>> {
     Fault::of(Problem::Other(TooLarge))
 }
 
+/// Returns the cells of an Arrow column of bytes from `start` on, or `None` if an offset is out of range.
+pub fn payloads<'a>(offsets: &[u8], data: &'a [u8], start: usize) -> Option<Vec<&'a [u8]>> {
+    let offset = |bytes: [u8; 4]| u32::from_ne_bytes(bytes) as usize;
+    let mut cells = Vec::with_capacity(offsets.len() / 4);
+    for pair in offsets.as_chunks().0.windows(2) {
+        cells.push(data.get(offset(pair[0])..offset(pair[1]))?.get(start..)?);
+    }
+    Some(cells)
+}
+
+/// Copies what follows a prefix in each payload into a new column of bytes, whose buffers must have that size.
+pub fn copy_after(prefix_bytes: usize, payloads: &[&[u8]], offsets: &mut [u8], data: &mut [u8]) {
+    let (offsets, mut end) = (offsets.as_chunks_mut().0, 0);
+    offsets[0] = [0; 4];
+    for (offset, payload) in offsets[1..].iter_mut().zip(payloads) {
+        let rest = &payload[prefix_bytes..];
+        data[end..end + rest.len()].copy_from_slice(rest);
+        end += rest.len();
+        *offset = (end as i32).to_ne_bytes();
+    }
+}
+
+/// Returns the bytes that follow a prefix in the payloads, or `None` unless all of them have it.
+pub fn bytes_after(prefix: &[u8], payloads: &[&[u8]]) -> Option<usize> {
+    let after = |payload: &&[u8]| {
+        let (start, rest) = payload.split_at_checked(prefix.len())?;
+        // A prefix is too short to be worth a call of `memcmp`.
+        start
+            .iter()
+            .zip(prefix)
+            .all(|(one, other)| one == other)
+            .then_some(rest.len())
+    };
+    payloads.iter().map(after).sum()
+}
+
 /// Fills a new column with a cell for each payload. After a fault, the column is unusable.
 pub fn read(source: Source<'_>, payloads: &[&[u8]], column: &mut Column, budget: &mut Budget) -> Outcome<()> {
     column.reserve(payloads.len());
@@ -340,6 +376,9 @@ impl Column {
         if i32::try_from(largest).is_err() {
             return Err(too_large()); // an offset has wrapped around
         }
+        if matches!(self.spec.layout, Layout::Text | Layout::JsonText) && !self.is_utf8() {
+            return fail("is not UTF-8");
+        }
         if !self.validity.is_empty() {
             self.validity.resize(self.len / 8 + 1, 0);
             self.validity.iter_mut().for_each(|byte| *byte = !*byte);
@@ -351,6 +390,18 @@ impl Column {
             let packed = |cells: &[u8]| cells.iter().rev().fold(0, |byte, cell| byte << 1 | cell);
             self.data = self.data.chunks(8).map(packed).collect();
         }
-        self.children.iter_mut().try_for_each(Self::finish)
+        for child in &mut self.children {
+            child.finish().map_err(|fault| match child.spec.name.as_str() {
+                "" => fault,
+                name => fault.within(name),
+            })?;
+        }
+        Ok(())
+    }
+
+    fn is_utf8(&self) -> bool {
+        // Two invalid cells can be the halves of one character.
+        let has_whole_cells = |text: &str| self.offsets.iter().all(|at| text.is_char_boundary(*at as usize));
+        self.data.is_ascii() || str::from_utf8(&self.data).is_ok_and(has_whole_cells)
     }
 }

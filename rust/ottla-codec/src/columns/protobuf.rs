@@ -27,8 +27,8 @@ struct Reader<'a, 'd> {
     budget: &'a mut Budget,
     /// A stack with a slot for each child of the structs that are being read.
     slots: Vec<Slot<'d>>,
-    /// A stack with the last member of each of their oneofs, as the number of the oneof and the position of its part.
-    oneofs: Vec<(usize, usize)>,
+    /// A stack with the last member of each of their oneofs, as the position of its part.
+    oneofs: Vec<Option<usize>>,
 }
 
 #[allow(clippy::inline_always)] // a call would cost as much as a scalar
@@ -112,11 +112,11 @@ impl<'d> Reader<'_, 'd> {
 
     /// Records the member of a oneof, and returns another one that it replaces.
     fn choose(&mut self, first: usize, oneof: usize, member: usize) -> Option<usize> {
-        let Some((_, chosen)) = self.oneofs[first..].iter_mut().find(|(number, _)| *number == oneof) else {
-            self.oneofs.push((oneof, member));
-            return None;
-        };
-        Some(std::mem::replace(chosen, member)).filter(|earlier| *earlier != member)
+        if self.oneofs.len() < first + oneof {
+            self.oneofs.resize(first + oneof, None);
+        }
+        let earlier = self.oneofs[first + oneof - 1].replace(member);
+        earlier.filter(|earlier| *earlier != member)
     }
 
     #[inline(always)]
@@ -222,7 +222,7 @@ fn scalar(node: &Node<()>, bits: u64, bytes: &[u8], column: &mut Column) -> Opti
         (Kind::Float, _) => column.push_float(f32::from_bits(bits as u32)),
         (Kind::Double, _) => column.push_double(f64::from_bits(bits)),
         (Kind::Bytes, _) => column.push_bytes(bytes),
-        (Kind::String, _) => column.push_unchecked_text(bytes),
+        (Kind::String, _) => column.push_text(bytes),
         (Kind::Enum, _) => match symbol(node, bits) {
             Some(part) => column.push_text(part.label.as_bytes()),
             None => column.push_text((bits as i32).to_string().as_bytes()),

@@ -1,17 +1,35 @@
 //! Runs the column builder of `ottla_codec::columns`, and passes its buffers to `ottla._columns.builder`.
 
+use std::collections::VecDeque;
+use std::sync::Mutex;
+
 use ottla_codec::columns::{self, Budget, Column, Deferred, Form, Layout, Source, Spec, TooLarge};
 use ottla_codec::{Fault, Problem, avro, protobuf};
+use pyo3::buffer::{Element, PyBuffer};
 use pyo3::exceptions::{PyIndexError, PyValueError};
 use pyo3::prelude::*;
-use pyo3::types::{PyBytes, PyInt};
+use pyo3::types::{PyBytes, PyInt, PyMemoryView};
 
-use super::{PlanReader, build, library, named};
-use crate::buffers::share;
+use super::{Object, PlanReader, build, library, named};
+use crate::buffers::{fill, share};
+use crate::delivery::lock;
 
 const HEADING: &str = "the bytes do not match their";
 /// Columns are built and dropped by recursion.
 const DEPTH_MAX: usize = 200;
+const SPARE_BYTES_MAX: usize = 16 << 20;
+
+type Spare = VecDeque<Vec<u8>>;
+
+/// The data buffers of the last batch, with each column before its children. The C library would return them to the
+/// system, and faulting their pages in again costs more than decoding does.
+static SPARE: Mutex<Spare> = Mutex::new(Spare::new());
+
+fn reuse_buffers(column: &mut Column, spare: &mut Spare) {
+    column.data = spare.pop_front().unwrap_or_default();
+    column.data.clear();
+    column.children.iter_mut().for_each(|child| reuse_buffers(child, spare));
+}
 
 fn column_of(given: &Bound<'_, PyAny>, depth: usize) -> PyResult<Column> {
     if depth > DEPTH_MAX {
@@ -37,20 +55,20 @@ fn column_of(given: &Bound<'_, PyAny>, depth: usize) -> PyResult<Column> {
     Column::new(spec, children.collect::<PyResult<_>>()?).ok_or_else(|| PyValueError::new_err("a column is malformed"))
 }
 
-/// Returns the cells of an Arrow column of bytes.
-fn cells<'a>(offsets: &[u8], data: &'a [u8]) -> Option<Vec<&'a [u8]>> {
-    let offset = |bytes: [u8; 4]| u32::from_ne_bytes(bytes) as usize;
-    let pairs = offsets.as_chunks().0.windows(2);
-    pairs.map(|pair| data.get(offset(pair[0])..offset(pair[1]))).collect()
+fn payloads<'a>(offsets: &[u8], data: &'a [u8], start: usize) -> PyResult<Vec<&'a [u8]>> {
+    columns::payloads(offsets, data, start).ok_or_else(|| PyValueError::new_err("an offset is out of range"))
 }
 
 #[pyfunction]
-#[pyo3(signature = (reader, column, offsets, data, *, budget_bytes, is_strict))]
+#[allow(clippy::too_many_arguments)] // the last four are keywords
+#[pyo3(signature = (reader, column, offsets, data, *, start, allocate, budget_bytes, is_strict))]
 pub fn read_columns(
     reader: Option<&Bound<'_, PlanReader>>,
     column: &Bound<'_, PyAny>,
     offsets: &Bound<'_, PyAny>,
     data: &Bound<'_, PyAny>,
+    start: usize,
+    allocate: &Bound<'_, PyAny>,
     budget_bytes: usize,
     is_strict: bool,
 ) -> PyResult<(Option<ColumnBuffers>, usize)> {
@@ -61,16 +79,23 @@ pub fn read_columns(
         None => Source::Json { is_strict },
     };
     let (mut column, mut budget) = (column_of(column, 0)?, Budget(budget_bytes));
+    reuse_buffers(&mut column, &mut lock(&SPARE));
     let (offsets, data) = (share(offsets)?, share(data)?);
-    let payloads = cells(&offsets, &data).ok_or_else(|| PyValueError::new_err("an offset is out of range"))?;
+    let payloads = payloads(&offsets, &data, start)?;
     match py
         .detach(|| columns::read(source, &payloads, &mut column, &mut budget))
         .map_err(|fault| *fault)
     {
-        Ok(()) => Ok((
-            Some(ColumnBuffers::new(py, column, reader, &[])?),
-            budget_bytes - budget.0,
-        )),
+        Ok(()) => {
+            let spare = Spare::new();
+            let buffers = Export {
+                allocate,
+                reader,
+                spare,
+            }
+            .column(column, &[])?;
+            Ok((Some(buffers), budget_bytes - budget.0))
+        }
         Err(Fault { problem, path }) => match (problem, plan) {
             (Problem::Other(TooLarge), _) => Ok((None, budget_bytes + 1)),
             (Problem::Text(text), None) => Err(PyValueError::new_err(text)),
@@ -82,20 +107,41 @@ pub fn read_columns(
     }
 }
 
+#[pyfunction]
+pub fn without_prefix(
+    prefix: &[u8],
+    offsets: &Bound<'_, PyAny>,
+    data: &Bound<'_, PyAny>,
+    allocate: &Bound<'_, PyAny>,
+) -> PyResult<Option<Object>> {
+    let (offsets, data) = (share(offsets)?, share(data)?);
+    let payloads = payloads(&offsets, &data, 0)?;
+    let Some(data_bytes) = columns::bytes_after(prefix, &payloads) else {
+        return Ok(None);
+    };
+    let offsets_bytes = 4 * (payloads.len() + 1);
+    let both = allocate.call1((offsets_bytes + data_bytes,))?;
+    fill(&PyMemoryView::from(&both)?.call_method1("cast", ("B",))?, |both| {
+        let (offsets, data) = both.split_at_mut(offsets_bytes);
+        columns::copy_after(prefix.len(), &payloads, offsets, data);
+    })?;
+    Ok(Some(both.unbind()))
+}
+
 #[pyclass(frozen, module = "ottla._native")]
 pub struct ColumnBuffers {
     #[pyo3(get)]
     length: usize,
     #[pyo3(get)]
-    validity: Option<Py<PyBytes>>,
+    validity: Option<Object>,
     #[pyo3(get)]
-    offsets: Option<Py<PyBytes>>,
+    offsets: Option<Object>,
     #[pyo3(get)]
-    data: Py<PyBytes>,
+    data: Object,
     #[pyo3(get)]
-    nanos: Option<Py<PyBytes>>,
+    nanos: Option<Object>,
     #[pyo3(get)]
-    order: Option<Py<PyBytes>>,
+    order: Option<Object>,
     #[pyo3(get)]
     children: Vec<Py<ColumnBuffers>>,
     #[pyo3(get)]
@@ -108,24 +154,12 @@ pub struct ColumnBuffers {
     path: Vec<String>,
 }
 
-fn numbers(py: Python<'_>, numbers: &[i32]) -> PyResult<Option<Py<PyBytes>>> {
-    if numbers.is_empty() {
-        return Ok(None);
-    }
-    let bytes = PyBytes::new_with(py, 4 * numbers.len(), |out| {
-        let pairs = out.as_chunks_mut().0.iter_mut().zip(numbers);
-        pairs.for_each(|(out, number)| *out = number.to_ne_bytes());
-        Ok(())
-    });
-    Ok(Some(bytes?.unbind()))
-}
-
 /// Returns where each cell is if the deferred ones follow the column, and those. All defaults are the same cell.
 fn order_of(length: usize, cells: Vec<(usize, Deferred)>) -> (Vec<i32>, Vec<Deferred>) {
     if cells.is_empty() {
         return (Vec::new(), Vec::new());
     }
-    let (mut order, mut distinct, mut default) = (Vec::from_iter(0..length as i32), Vec::new(), None);
+    let (mut order, mut distinct, mut default) = ((0..length as i32).collect::<Vec<_>>(), Vec::new(), None);
     for (position, cell) in cells {
         let next = (length + distinct.len()) as i32;
         order[position] = match cell {
@@ -139,27 +173,62 @@ fn order_of(length: usize, cells: Vec<(usize, Deferred)>) -> (Vec<i32>, Vec<Defe
     (order, distinct)
 }
 
-impl ColumnBuffers {
-    fn new(py: Python<'_>, column: Column, reader: Option<&Bound<'_, PlanReader>>, outer: &[String]) -> PyResult<Self> {
+/// Copies filled columns into buffers of Python.
+struct Export<'a, 'py> {
+    allocate: &'a Bound<'py, PyAny>,
+    reader: Option<&'a Bound<'py, PlanReader>>,
+    spare: Spare,
+}
+
+impl Export<'_, '_> {
+    /// `format` is that of the items in Python's module `struct`.
+    fn buffer<T: Element>(&self, items: &[T], format: &str) -> PyResult<Object> {
+        let buffer = self.allocate.call1((size_of_val(items),))?;
+        if !items.is_empty() {
+            let view = PyMemoryView::from(&buffer)?.call_method1("cast", (format,))?;
+            PyBuffer::get(&view)?.copy_from_slice(buffer.py(), items)?;
+        }
+        Ok(buffer.unbind())
+    }
+
+    fn optional<T: Element>(&self, items: &[T], format: &str) -> PyResult<Option<Object>> {
+        (!items.is_empty()).then(|| self.buffer(items, format)).transpose()
+    }
+
+    fn column(&mut self, column: Column, outer: &[String]) -> PyResult<ColumnBuffers> {
+        let py = self.allocate.py();
         let name = Some(column.spec.name).filter(|name| !name.is_empty());
         let path: Vec<_> = name.into_iter().chain(outer.iter().cloned()).collect();
-        let children = column.children.into_iter();
-        let children = children.map(|child| Py::new(py, Self::new(py, child, reader, &path)?));
+        let data = self.buffer(&column.data, "B")?;
+        self.spare.push_back(column.data);
+        let children = column
+            .children
+            .into_iter()
+            .map(|child| Py::new(py, self.column(child, &path)?));
+        let children = children.collect::<PyResult<_>>()?;
         let (order, deferred) = order_of(column.len, column.deferred);
-        Ok(Self {
+        Ok(ColumnBuffers {
             length: column.len,
-            validity: (!column.validity.is_empty()).then(|| PyBytes::new(py, &column.validity).unbind()),
-            offsets: numbers(py, &column.offsets)?,
-            data: PyBytes::new(py, &column.data).unbind(),
-            nanos: numbers(py, &column.nanos)?,
-            order: numbers(py, &order)?,
-            children: children.collect::<PyResult<_>>()?,
+            validity: self.optional(&column.validity, "B")?,
+            offsets: self.optional(&column.offsets, "i")?,
+            data,
+            nanos: self.optional(&column.nanos, "i")?,
+            order: self.optional(&order, "i")?,
+            children,
             has_repeated_keys: column.has_repeated_keys,
             has_other_fields: column.has_other_fields,
             deferred,
-            reader: reader.map(|reader| reader.clone().unbind()),
+            reader: self.reader.map(|reader| reader.clone().unbind()),
             path,
         })
+    }
+}
+
+impl Drop for Export<'_, '_> {
+    fn drop(&mut self) {
+        if self.spare.iter().map(Vec::capacity).sum::<usize>() <= SPARE_BYTES_MAX {
+            *lock(&SPARE) = std::mem::take(&mut self.spare);
+        }
     }
 }
 

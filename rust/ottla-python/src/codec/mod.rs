@@ -16,7 +16,7 @@ use pyo3::sync::PyOnceLock;
 use pyo3::types::{PyBytes, PyString};
 use pyo3::{PyTraverseError, PyVisit};
 
-pub use self::columns::{ColumnBuffers, read_columns};
+pub use self::columns::{ColumnBuffers, read_columns, without_prefix};
 pub use self::reading::{InstanceBuilder, SchemaReader};
 use crate::streams::serdes::call;
 
