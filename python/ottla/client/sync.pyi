@@ -769,12 +769,18 @@ class Consumer(Generic[K, V]):
         """Iterate indefinitely over Arrow record batches.
 
         Args:
-            schema: The columns of JSON object values, in any form that `ottla.scan` takes. `on_decode_error` applies
-                to values that do not fit. By default the columns are the fields of the records.
+            schema: The columns of the values, in any form that `ottla.scan` takes, such as the class of a `Topic`. The
+                values may be JSON objects, or in any format of the schema registry. `on_decode_error` applies to those
+                that do not fit. By default nothing is decoded, and the columns are the fields of the records.
             max_records: Maximum rows per batch.
 
         Returns:
             An async iterator of `pyarrow.RecordBatch`. Without pyarrow it yields `RecordSlice`, which Polars accepts.
+
+        Raises:
+            TypeError: `schema` is not supported.
+            DecodeError: During iteration, for a value that does not fit, with `on_decode_error="raise"`.
+            ConnectionError: During iteration, if the schema registry is unavailable.
         """
 
 class ShareConsumer(Generic[K, V]):
