@@ -264,9 +264,9 @@ impl LogDir {
             .map_err(Error::storage("starting a thread"))
     }
 
-    /// Returns whether the last shutdown was clean, so that no log needs a scan.
+    /// Returns whether the last shutdown was clean. It synced every log, so a reboot since then has lost nothing.
     pub fn was_clean(&self) -> bool {
-        self.last_shutdown == LastShutdown::Clean
+        matches!(self.last_shutdown, LastShutdown::Clean | LastShutdown::CleanEarlierBoot)
     }
 
     /// Returns whether the last run ended with its host, so that unsynced records may be lost.

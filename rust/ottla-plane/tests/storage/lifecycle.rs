@@ -210,6 +210,7 @@ fn a_clean_shutdown_in_an_earlier_boot_counts_only_if_the_log_ends_at_its_recove
     let fs = stopped_before_a_boot(3);
     let dir = open_dir(&fs);
     assert_eq!(dir.last_shutdown(), LastShutdown::CleanEarlierBoot);
+    assert!(dir.was_clean() && !dir.has_lost_power());
     let partition = open(&dir, "t", LogConfig::default());
     assert_eq!(partition.recovery_report().scanned_bytes, 0, "nothing is missing");
     // If the disk has lost the end of the log, the rest is validated too.

@@ -33,9 +33,13 @@ def lose_power(cluster: LocalCluster, kept: Mapping[str, Mapping[int, int]]) -> 
             segment = Path(node.data_dir, f"{topic}-0", f"{0:020}.log")
             content = segment.read_bytes()
             segment.write_bytes(content[: len(content) // len(VALUES) * counts[node_id]])
-        for name in (".boot-id", "last-registration"):
-            path = Path(node.data_dir, name)
-            path.write_text(path.read_text().replace(boot_id(), "an-earlier-boot"))
+        reboot(node.data_dir)
+
+
+def reboot(data_dir: Path) -> None:
+    for name in (".boot-id", "last-registration"):
+        path = Path(data_dir, name)
+        path.write_text(path.read_text().replace(boot_id(), "an-earlier-boot"))
 
 
 def create_unsynced(cluster: LocalCluster, topic: str) -> None:
@@ -70,3 +74,19 @@ def test_an_operator_can_end_the_wait_for_a_node_that_stays_down(cluster: LocalC
 
     wait_in_sync(first, "t", (1, 2))
     wait_values(first, "t", VALUES[:30])
+
+
+def test_a_reboot_after_a_clean_shutdown_needs_no_comparison_of_logs(cluster: LocalCluster) -> None:
+    create_unsynced(cluster, "t")
+    for node_id in (3, 2, 1):
+        cluster.nodes[node_id].terminate()
+        reboot(cluster.nodes[node_id].data_dir)
+    first, second = cluster.nodes[1], cluster.nodes[2]
+    for node in (first, second):
+        node.launch()
+    for node in (first, second):
+        node.wait_started()
+
+    wait_in_sync(first, "t", (1, 2))
+    wait_values(first, "t", VALUES)
+    assert partition(first, "t").leader_epoch < 100, "a loss point begins a new history, at epoch 100,000"
