@@ -101,7 +101,7 @@ impl Partition {
         }
         let lost_range = parts.next_offset..io.cell.high_watermark.load(Ordering::Relaxed);
         let has_lost = !lost_range.is_empty() && is_recorded;
-        lower_checkpoints(dir, &io, &config, parts.next_offset)?;
+        lower_checkpoints(dir, &topic_partition, &io, &config, parts.next_offset)?;
         dir.inventory.record_opened(&topic_partition)?;
         let mut log = make_log(dir, &topic_partition, &path, dir.share_config(config), parts, io);
         sync_if_required(dir, &mut log)?;
@@ -407,7 +407,7 @@ impl Partition {
         for line in report.lines() {
             self.dir.warn(&format!("{}: {line}", self.topic_partition));
         }
-        lower_checkpoints(&self.dir, io, config, parts.next_offset)?;
+        lower_checkpoints(&self.dir, &self.topic_partition, io, config, parts.next_offset)?;
         list_if_corrupt(&self.dir, &self.topic_partition, io);
         Ok((parts, report))
     }
@@ -559,7 +559,13 @@ fn load_found(dir: &LogDir, context: &LoadContext<'_>, io: &LogIo) -> Result<(Lo
 }
 
 /// Lowers the offsets that point beyond the log, so that new records do not count as synced, committed or compacted.
-fn lower_checkpoints(dir: &LogDir, io: &LogIo, config: &LogConfig, next_offset: i64) -> Result<()> {
+fn lower_checkpoints(
+    dir: &LogDir,
+    topic_partition: &TopicPartition,
+    io: &LogIo,
+    config: &LogConfig,
+    next_offset: i64,
+) -> Result<()> {
     if config.remote.is_diskless {
         // The high watermark outlives the files; see `reset_checkpoints`.
         if io.cell.synced_offset() > next_offset {
@@ -567,8 +573,15 @@ fn lower_checkpoints(dir: &LogDir, io: &LogIo, config: &LogConfig, next_offset: 
             dir.write_checkpoints()?;
         }
     } else if io.cell.is_ahead_of(next_offset) {
+        let was_durable = io.cell.synced_offset().max(io.cell.clean_offset().unwrap_or(0)) > next_offset;
         io.cell.truncate(next_offset);
-        dir.write_checkpoints()?;
+        if was_durable {
+            dir.write_checkpoints()?;
+        } else {
+            // A power failure leaves thousands of unsynced logs below their high watermarks, and Kafka's checkpoints
+            // have a row for every log. They can wait, because startup takes the high watermark from the manifest.
+            dir.inventory.write_manifest_of(Some(topic_partition))?;
+        }
     }
     Ok(())
 }
