@@ -254,6 +254,7 @@ def report_log(
     *,
     epochs: Sequence[tuple[int, int]] = ((0, 0),),
     state: LogState = LogState.SOUND,
+    durable_offset: int = 0,
     name: str = "t",
 ) -> None:
     """Report a broker's log of a topic's partition 0. `epochs` has each epoch with its first offset."""
@@ -264,6 +265,7 @@ def report_log(
         state=state,
         end_offset=end_offset,
         epochs=tuple(EpochStart(*start) for start in epochs),
+        durable_offset=durable_offset,
     )
     cluster.call(LogReportsRequest(broker_id=broker_id, broker_epoch=cluster.epochs[broker_id], reports=(report,)))
 

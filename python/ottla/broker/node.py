@@ -185,6 +185,7 @@ class BrokerServer:
         )
         disk_threads = self._storage.disk_threads
         self._security = Security(handlers, plane, publisher, controller, on_acls_changed=self._on_acls_changed)
+        self._repair = ReplicaRepair(handlers, plane, publisher, peers, self._storage)
         self._replication = Replication(
             handlers,
             plane,
@@ -197,8 +198,8 @@ class BrokerServer:
             inventory=inventory,
             disk_threads=disk_threads,
             on_not_opened=self._storage.assignments.on_not_opened,
+            is_repair_stuck=self._repair.repairs.is_stuck,
         )
-        self._repair = ReplicaRepair(handlers, plane, publisher, peers, self._storage)
         self._remote: Remote | None = None
         if config.text(URL):
             from ottla.broker.remote import wiring

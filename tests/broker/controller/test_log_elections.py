@@ -147,6 +147,15 @@ def test_an_intact_log_wins_if_a_longer_one_cannot_be_repaired() -> None:
     assert report_logs(cluster, {2: 150, 3: 100}) == 2
 
 
+@pytest.mark.parametrize(("durable_offset", "leader"), [(150, 2), (151, 1)])
+def test_an_intact_log_does_not_win_without_the_records_that_were_acknowledged_as_durable(
+    durable_offset: int, leader: int
+) -> None:
+    cluster = after_power_cut(1, 2, 3)
+    report_log(cluster, 1, 200, state=LogState.CORRUPT, durable_offset=durable_offset)
+    assert report_logs(cluster, {2: 150, 3: 100}) == leader
+
+
 def test_an_equal_intact_log_does_not_wait_for_a_repair() -> None:
     cluster = after_power_cut(1, 2, 3)
     report_log(cluster, 1, 200, state=LogState.REPAIRING)

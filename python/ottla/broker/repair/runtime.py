@@ -121,6 +121,11 @@ class Repairs:
         for replica in self._replicas.values():
             yield from replica.conditions()
 
+    def is_stuck(self, partition: Partition) -> bool:
+        """Return whether no other replica has been found to have a copy, although all that are up were queried."""
+        replica = self._replicas.get((partition.topic_id, partition.partition))
+        return replica is None or replica.repair.is_stuck
+
     async def _repair(self, replica: _Replica) -> None:
         while self._is_corrupt(replica):
             async with self._slots:

@@ -8,6 +8,8 @@ from typing import TYPE_CHECKING, Final
 import trio
 from msgspec import Struct
 
+from ottla.broker.config import ResourceType
+from ottla.broker.config.sync import can_lose_tail
 from ottla.broker.metadata.core.image import EMPTY_IMAGE, Replica
 from ottla.broker.metadata.core.log_reports import (
     EpochStart,
@@ -23,7 +25,7 @@ from ottla.errors import ErrorCode, KafkaError
 if TYPE_CHECKING:
     from ottla._native import DataPlane, Partition
     from ottla.broker.metadata.channel import ControllerChannel
-    from ottla.broker.metadata.runtime import Published
+    from ottla.broker.metadata.runtime import MetadataPublisher, Published
 
 log = EventLog("elections")
 
@@ -32,7 +34,7 @@ REPEAT_S: Final = 2.0
 PAUSE_S: Final = 0.1
 """Minimum time between two rounds of reports. The elections of one round publish many images."""
 REPAIR_TIMEOUT_S: Final = 10.0
-"""How long an election waits for a repair that makes no progress."""
+"""How long an election waits for a repair that finds no copy. The other replicas may still be starting."""
 REPORTS_MAX: Final = 250
 """Maximum reports per request. The controller processes them in one step."""
 EPOCHS_MAX: Final = 8
@@ -46,11 +48,19 @@ class _Corruption(Struct, frozen=True, kw_only=True):
 
 class LogReporter:
     def __init__(
-        self, plane: DataPlane, controller: ControllerChannel, *, node_id: int, broker_epoch: Callable[[], int]
+        self,
+        plane: DataPlane,
+        metadata: MetadataPublisher,
+        controller: ControllerChannel,
+        *,
+        broker_epoch: Callable[[], int],
+        is_repair_stuck: Callable[[Partition], bool],
     ) -> None:
         self._plane = plane
+        self._metadata = metadata
+        self._is_repair_stuck = is_repair_stuck
         self._controller = controller
-        self._node_id = node_id
+        self._node_id = metadata.node_id
         self._broker_epoch = broker_epoch
         self._image = EMPTY_IMAGE
         self._leaderless: set[Replica] = set()
@@ -97,13 +107,15 @@ class LogReporter:
         wanted = sorted(self._leaderless)
         for start in range(0, len(wanted), REPORTS_MAX):
             batch = wanted[start : start + REPORTS_MAX]
-            reports = tuple(self._report(at) for at in batch if at in self._leaderless)
+            described = (self._report(at) for at in batch if at in self._leaderless)
+            reports = tuple(report for report in described if report is not None)
             request = LogReportsRequest(broker_id=self._node_id, broker_epoch=self._broker_epoch(), reports=reports)
             response: LogReportsResponse = await self._controller.handle(request)
             if response.error_code is not ErrorCode.NONE:
                 raise KafkaError(response.error_code)
 
-    def _report(self, at: Replica) -> LogReport:
+    def _report(self, at: Replica) -> LogReport | None:
+        """Describe a log. Return None while it is being rewritten, so that the election waits for it."""
         topic_id, index = at
         topic = self._image.topics[topic_id]
         leader_epoch = topic.partitions[index].leader_epoch
@@ -113,8 +125,9 @@ class LogReporter:
             return offline
         try:
             end_offset, epochs = partition.log_tail(EPOCHS_MAX)
-        except KafkaError:
-            return offline
+        except KafkaError as error:
+            return None if error.code is ErrorCode.NOT_LEADER_OR_FOLLOWER else offline
+        is_synced = not can_lose_tail(self._image.config(ResourceType.TOPIC, topic.name), self._metadata.broker_config)
         return LogReport(
             topic_id=topic_id,
             partition=index,
@@ -122,6 +135,7 @@ class LogReporter:
             state=self._state(at, partition),
             end_offset=end_offset,
             epochs=tuple(EpochStart(epoch, offset) for epoch, offset in epochs),
+            durable_offset=partition.offsets().high_watermark if is_synced else 0,
         )
 
     def _state(self, at: Replica, partition: Partition) -> LogState:
@@ -134,4 +148,5 @@ class LogReporter:
             self._corruption[at] = _Corruption(ranges=ranges, unchanged_since_s=now_s)
         if now_s - self._corruption[at].unchanged_since_s < REPAIR_TIMEOUT_S:
             return LogState.REPAIRING
-        return LogState.CORRUPT
+        # A repair can take much longer: it waits for those of other partitions, and rewrites a whole segment.
+        return LogState.CORRUPT if self._is_repair_stuck(partition) else LogState.REPAIRING

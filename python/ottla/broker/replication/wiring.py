@@ -42,6 +42,7 @@ class Replication:
         inventory: PartitionInventory,
         disk_threads: Sequence[trio.CapacityLimiter],
         on_not_opened: Callable[[bytes, int], None],
+        is_repair_stuck: Callable[[Partition], bool],
     ) -> None:
         node_id = metadata.node_id
         was_clean = all(log_dir["was_clean"] for log_dir in plane.log_dirs())
@@ -67,7 +68,9 @@ class Replication:
             image=lambda: metadata.image,
             config=lambda: metadata.broker_config,
         )
-        self.log_reporter = LogReporter(plane, controller, node_id=node_id, broker_epoch=broker_epoch)
+        self.log_reporter = LogReporter(
+            plane, metadata, controller, broker_epoch=broker_epoch, is_repair_stuck=is_repair_stuck
+        )
         if credentials is not None:
             credentials.config = lambda: metadata.broker_config
         connect = partial(connect_fetchers, plane, plane.delegate_links(), credentials, dirs.cluster_id)

@@ -87,6 +87,11 @@ class LogElection(Struct, frozen=True, kw_only=True):
         if candidates[self._most_complete(candidates)].state is LogState.REPAIRING:
             return NO_LEADER  # any other choice would truncate records that the repair can still save
         sound = {replica: log for replica, log in candidates.items() if log.state is LogState.SOUND}
+        if not self.is_unclean:
+            # A replica cannot copy past offsets that no one has intact, so it may be days behind a corrupt leader.
+            # Electing it would truncate all that was acknowledged since, most of which can still be served.
+            durable_offset = candidates[self._most_complete(candidates)].durable_offset
+            sound = {replica: log for replica, log in sound.items() if log.end_offset >= durable_offset}
         return self._most_complete(sound or candidates)
 
     def _is_online(self, replica: int) -> bool:

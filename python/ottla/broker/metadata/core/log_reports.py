@@ -38,6 +38,8 @@ class LogReport(Struct, frozen=True, kw_only=True, array_like=True):
     end_offset: int = 0
     epochs: tuple[EpochStart, ...] = ()
     """The newest epochs that have records in the log, in ascending order."""
+    durable_offset: int = 0
+    """The records below it were committed and synced, so a log that lacks them was not in sync. 0 if unknown."""
 
     @property
     def last_epoch(self) -> int:
