@@ -9,7 +9,13 @@ import pytest
 from ottla._protocol.messages.read_replica import EpochStart, OffsetRange, ReadReplicaResponse, ReplicaLog
 from ottla.broker.repair.core.copies import copyable
 from ottla.broker.repair.core.repair import BACKOFF_MS_MAX, Fill, Peers, Read, Repair, Wait
-from ottla.broker.repair.core.set_aside import FILES_MAX, UNCONFIRMED_RETENTION_MS, SetAsideFile, files_to_delete
+from ottla.broker.repair.core.set_aside import (
+    COMMITTED_GRACE_MS,
+    FILES_MAX,
+    UNCONFIRMED_RETENTION_MS,
+    SetAsideFile,
+    files_to_delete,
+)
 from ottla.errors import ErrorCode
 
 BOTH = Peers(live=(2, 3), down=(), partition_epoch=0)
@@ -136,7 +142,13 @@ def test_unconfirmed_and_old_files_are_deleted_first_and_the_last_truncation_sta
     bytes_max: int, deleted_ms: list[int]
 ) -> None:
     files = [*(file(wall_ms, is_committed=True) for wall_ms in (1, 2, 3)), file(4, is_committed=False)]
-    assert [each.wall_ms for each in files_to_delete(files, bytes_max=bytes_max, wall_ms=5)] == deleted_ms
+    deleted = files_to_delete(files, bytes_max=bytes_max, wall_ms=COMMITTED_GRACE_MS + 4)
+    assert [each.wall_ms for each in deleted] == deleted_ms
+
+
+def test_the_limit_takes_none_of_the_committed_records_that_one_election_has_truncated() -> None:
+    files = [file(wall_ms, is_committed=True) for wall_ms in (1, 2, 3)]
+    assert files_to_delete(files, bytes_max=0, wall_ms=60_000) == []
 
 
 def test_only_unconfirmed_files_expire() -> None:

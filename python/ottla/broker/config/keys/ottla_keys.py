@@ -48,7 +48,7 @@ OWN_KEYS: Final[tuple[ConfigKey, ...]] = (
         "10737418240",
         LOW,
         "Maximum bytes of truncated records that a log directory keeps. The oldest files are deleted first, but never "
-        "those of the latest truncation below a high watermark.",
+        "those truncated below a high watermark in the last seven days.",
         valid=at_least(0),
         mode=CLUSTER_WIDE,
     ),
