@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
@@ -12,6 +12,9 @@ from ottla.broker.groups.core.offset_store import OffsetStore, TopicPartition
 from ottla.broker.groups.core.records import OffsetCommitValue
 from ottla.broker.metadata.core.image import MetadataImage
 from ottla.broker.metadata.core.loss_points import LossPoint, loss_points
+
+STARTUP_MS: Final = 10 * 60 * 1000
+"""The time from a loss point to the loading of the groups, at most."""
 
 
 class Lowered(NamedTuple):
@@ -38,16 +41,26 @@ def within_log(image: MetadataImage, at: TopicPartition, value: OffsetCommitValu
     return value
 
 
+def precedes_despite_clock(value: OffsetCommitValue, point: LossPoint, wall_ms: int) -> bool:
+    """Return whether a commit that is dated in the future was made before a point.
+
+    A host without a battery for its clock starts in the past, so its earlier commits seem to be still to come. That
+    says nothing about older points, after which the group may have read for weeks.
+    """
+    is_just_recorded = abs(wall_ms - point.time_ms) < STARTUP_MS
+    return is_just_recorded and value.commit_timestamp_ms > wall_ms and value.leader_epoch < point.leader_epoch
+
+
 def lower_lost(store: OffsetStore, image: MetadataImage, wall_ms: int) -> tuple[Outcome, list[Lowered]]:
     """Rewrite the offsets that `within_log` lowers, so that they no longer depend on the points or on a clock."""
     written, found = [], []
     for group_id in sorted(store.group_ids()):
         for at, value in store.items(group_id):
-            if not _points(image, at, value):
+            if not (points := _points(image, at, value)):
                 continue
-            # A host without a battery for its clock starts in the past. Its earlier commits then seem to be to come.
-            dated = replace(value, commit_timestamp_ms=0) if value.commit_timestamp_ms > wall_ms else value
-            offset = within_log(image, at, dated).offset
+            offset = within_log(image, at, value).offset
+            if precedes_despite_clock(value, points[-1], wall_ms):
+                offset = min(offset, points[-1].offset)
             # A new record would take precedence over the offset of an open transaction.
             if offset < value.offset and not store.is_pending(group_id, *at):
                 lowered = replace(value, offset=offset, leader_epoch=-1, commit_timestamp_ms=wall_ms)
