@@ -74,6 +74,8 @@ def rows(path: Path, *, records: bool) -> Iterator[Row]:
             yield from (asdict(entry) for entry in read_producer_snapshot(path))
         case _ if path.suffix in (".properties", ".metadata") or path.name == "quorum-state":
             yield from ({"row": line} for line in path.read_text().splitlines())
+        case _ if path.stem == "log-manifest":
+            yield {"row": "the broker's binary record of what each log must hold", "size_bytes": path.stat().st_size}
         case _:
             yield from ({"row": " ".join(row)} for row in read_checkpoint(path))
 
