@@ -46,6 +46,7 @@ pub mod sim_fs;
 mod temp_files;
 pub mod time_index;
 pub mod txn_index;
+pub mod unreadable;
 pub mod verification;
 pub mod wakeups;
 pub mod walk;

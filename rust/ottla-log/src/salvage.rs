@@ -21,7 +21,7 @@ use crate::segment::{Files, file_name, find_offset, parse_file_name, remove_if_t
 use crate::time_index::TimeEntry;
 use crate::walk::{Reach, Walk, WalkError};
 
-/// The folder in a partition's directory that keeps corrupt segment files until an operator removes them.
+/// The folder in a partition's directory that keeps corrupt segment files until they are repaired.
 pub const CORRUPT_DIR: &str = "corrupt";
 /// Suffix of the sound part of a segment, whose original is to be kept.
 pub(crate) const SALVAGED: &str = "log.salvaged";
@@ -221,6 +221,11 @@ pub(crate) fn replace<'f>(
     suffix: &str,
     parts: impl IntoIterator<Item = (&'f dyn LogFile, Range<u64>)>,
 ) -> io::Result<()> {
+    let parts: Vec<_> = parts.into_iter().collect();
+    // A log that cannot be opened is retried every few seconds, and each attempt would fill the disk for a moment.
+    if fs.available_bytes(dir)? < parts.iter().map(|(_, bytes)| bytes.end - bytes.start).sum() {
+        return Err(io::Error::from_raw_os_error(libc::ENOSPC));
+    }
     let temporary = dir.join(file_name(base_offset, suffix) + ".tmp");
     let write = || {
         let file = fs.open(&temporary, OpenMode::Create)?;
@@ -359,6 +364,32 @@ impl<'f> Patch<'f> {
                 FILLED,
                 [(&*old, before), (self.file, copied), (&*old, after)],
             )?;
+        }
+        Ok(())
+    }
+
+    /// Removes the corrupt originals of the segments that these batches have completed. `corrupt` is what the log
+    /// still lacks. The originals stay if the copy has gaps, because they may have the only bytes of those offsets.
+    ///
+    /// # Errors
+    /// An I/O error.
+    pub fn remove_originals(&self, files: &Files, dir: &Path, corrupt: &[CorruptRange]) -> io::Result<()> {
+        let kept = dir.join(CORRUPT_DIR);
+        let originals = match files.fs.read_dir(&kept) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+            listed => listed?,
+        };
+        let bases = base_offsets(files, dir)?;
+        for (number, &base_offset) in bases.iter().enumerate() {
+            let offsets = base_offset..bases.get(number + 1).copied().unwrap_or(i64::MAX);
+            let is_patched = offsets.start < self.offsets.end && self.offsets.start < offsets.end;
+            let is_complete = corrupt.iter().all(|range| range.within(offsets.clone()).is_none());
+            if is_patched && is_complete && !self.has_gaps {
+                let prefix = file_name(base_offset, "");
+                for original in originals.iter().filter(|original| original.name.starts_with(&prefix)) {
+                    files.fs.remove_file(&kept.join(&original.name))?;
+                }
+            }
         }
         Ok(())
     }

@@ -13,6 +13,7 @@ use crate::manifest::{Contents, CorruptRange, SegmentEntry};
 use crate::repair::base_offsets;
 use crate::salvage::{self, CORRUPT_DIR, Inspection, SALVAGED};
 use crate::segment::{file_name, parse_file_name};
+use crate::unreadable::Masked;
 
 impl Loader<'_> {
     /// Returns the rules for the batches of this log, as far as they are known now.
@@ -177,7 +178,7 @@ impl Loader<'_> {
         let name = file_name(base_offset, "log");
         let file = fs.open(&dir.join(&name), OpenMode::Read).map_err(reading)?;
         let limit = next_base.unwrap_or(base_offset.saturating_add(1 << 31));
-        let mut inspection = Inspection::of(&*file, &(base_offset..limit), &self.rules()).map_err(reading)?;
+        let mut inspection = Inspection::of(&Masked(&*file), &(base_offset..limit), &self.rules()).map_err(reading)?;
         // Below the durable offset, this broker wrote the batch, so its magic byte is merely wrong.
         if let Some((position, offset, magic)) = inspection.later_format
             && offset >= self.durable_offset()

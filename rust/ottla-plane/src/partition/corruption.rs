@@ -17,6 +17,7 @@ use ottla_log::recovery::Doubt;
 use ottla_log::remote::Chunk;
 use ottla_log::salvage::Patch;
 use ottla_log::segment::Segment;
+use ottla_log::unreadable::is_unreadable;
 use ottla_log::writer::LogIo;
 
 use super::changes::lock;
@@ -26,6 +27,12 @@ use super::{Partition, State, Status};
 fn number_of(log: &Log, base_offset: i64) -> Option<usize> {
     let number = log.segment_number(base_offset);
     (log.extent(number).segment.base_offset() == base_offset).then_some(number)
+}
+
+impl State {
+    fn has_replicas(&self) -> bool {
+        !self.leader.is_leader || self.followers.is_some()
+    }
 }
 
 impl Partition {
@@ -50,7 +57,7 @@ impl Partition {
                 first_offset: range.first_offset,
                 last_offset: range.end_offset - 1,
                 reason: range.reason,
-                has_replicas: !state.leader.is_leader || state.followers.is_some(),
+                has_replicas: state.has_replicas(),
             }),
         }
     }
@@ -115,9 +122,18 @@ impl Partition {
             .transpose()
     }
 
+    /// Like `Fault::suspect`. Unreadable bytes count as corrupt too, if another replica can replace them. Otherwise
+    /// the segment stays as it is, because the error may pass.
+    pub(super) fn suspect(&self, error: &io::Error, base_offset: i64) -> Option<i64> {
+        if is_unreadable(error) && lock(&self.state).has_replicas() {
+            return Some(base_offset);
+        }
+        Fault::suspect(error, base_offset)
+    }
+
     /// Like `recheck_after`, but an error that says nothing about the content of the files is returned.
     pub(crate) fn salvage_after(&self, segment: &Arc<Segment>, error: io::Error) -> Result<bool> {
-        match Fault::suspect(&error, segment.base_offset()) {
+        match self.suspect(&error, segment.base_offset()) {
             Some(_) => self.recheck_after(segment, &error),
             None => Err(Error::storage("verifying a segment")(error)),
         }
@@ -126,7 +142,7 @@ impl Partition {
     /// Salvages the segment that is at fault for an error in reading `segment`. Returns `false` if the error has another
     /// cause, such as that retention or the cleaner has removed the segment. Blocking.
     pub(super) fn recheck_after(&self, segment: &Arc<Segment>, error: &io::Error) -> Result<bool> {
-        let Some(base_offset) = Fault::suspect(error, segment.base_offset()) else {
+        let Some(base_offset) = self.suspect(error, segment.base_offset()) else {
             return Ok(false);
         };
         let _maintenance = lock(&self.maintenance);
@@ -158,9 +174,15 @@ impl Partition {
             self.take_offline(&format!("its cache is corrupt: {error}"));
             return self.check_online(&lock(&self.state)).map(|()| true);
         }
-        // Until there is space for the sound batches, the log stays online and each read verifies what it returns.
+        // Until there is space for the sound batches, an only replica stays online, and each read verifies its result.
         extent.segment.set_unverified(extent.size_bytes);
-        self.check_space(extent.size_bytes)?;
+        if let Err(no_space) = self.check_space(extent.size_bytes) {
+            let has_replicas = lock(&self.state).has_replicas();
+            if has_replicas {
+                self.take_offline(&format!("there is no space to salvage a corrupt segment: {error}"));
+            }
+            return Err(no_space);
+        }
         self.dir.warn(&format!(
             "{name}: the segment at offset {base_offset} is checked: {error}"
         ));
@@ -248,6 +270,11 @@ impl Partition {
                 Doubt::None
             })
         })?;
+        if let Err(error) = patch.remove_originals(&self.dir.files, &self.path, &cell.corrupt_ranges()) {
+            let name = &self.topic_partition;
+            self.dir
+                .warn(&format!("{name}: the original of a repaired segment stays: {error}"));
+        }
         Ok(true)
     }
 

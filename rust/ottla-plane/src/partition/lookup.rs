@@ -6,7 +6,6 @@ use std::sync::Arc;
 use ottla_log::epoch_cache::EpochEntry;
 use ottla_log::error::{Error, Result};
 use ottla_log::fs::LogFile;
-use ottla_log::integrity::Fault;
 use ottla_log::segment::{Files, MaxTimestamp, Segment};
 use ottla_log::time_index::TimeEntry;
 use ottla_log::walk::Walk;
@@ -80,9 +79,7 @@ impl Partition {
             match self.try_list_offset(timestamp, isolation, current_leader_epoch) {
                 // Retention or the cleaner removed a segment between planning and reading.
                 // Or it was corrupt, and has been salvaged.
-                Err(Error::Storage { source, .. })
-                    if Fault::suspect(&source, 0).is_some() && attempt < ATTEMPTS_MAX =>
-                {
+                Err(Error::Storage { source, .. }) if self.suspect(&source, 0).is_some() && attempt < ATTEMPTS_MAX => {
                     attempt += 1;
                 }
                 result => return result,

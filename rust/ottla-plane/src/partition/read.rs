@@ -10,7 +10,7 @@ use std::sync::Arc;
 use ottla_log::error::{Error, Result};
 use ottla_log::fs::LogFile;
 use ottla_log::index::IndexTail;
-use ottla_log::integrity::{Extent, Fault};
+use ottla_log::integrity::Extent;
 use ottla_log::log::Log;
 use ottla_log::segment::{Files, Segment, find_indexed_offset, find_offset};
 use ottla_log::txn_index::AbortedTxnRow;
@@ -268,7 +268,7 @@ impl Partition {
                     None => return Ok(head),
                 },
                 // Retention or the cleaner has removed the segment, or else it is corrupt. The next plan knows which.
-                Err(source) if attempts < ATTEMPTS_MAX && Fault::suspect(&source, 0).is_some() => {
+                Err(source) if attempts < ATTEMPTS_MAX && self.suspect(&source, 0).is_some() => {
                     if reach == Reach::Memory {
                         return Err(Error::storage("reading records")(io::ErrorKind::WouldBlock.into()));
                     }

@@ -8,13 +8,13 @@ use std::sync::Arc;
 use ottla_log::config::LogConfig;
 use ottla_log::error::Error;
 use ottla_log::fs::LogFs;
-use ottla_log::log_dir::LogDir;
-use ottla_log::sim_fs::{Crash, SimFs};
-use ottla_plane::partition::Partition;
+use ottla_log::log_dir::{LogDir, PartitionId};
+use ottla_log::sim_fs::{Crash, Effect, Fault, Operation, SimFs};
+use ottla_plane::partition::{Partition, PartitionOptions};
 use ottla_plane::scrub::Scrubber;
 use ottla_record::batch::Batches;
 use ottla_record::control::MarkerType;
-use ottla_record::types::Isolation;
+use ottla_record::types::{Isolation, TopicId};
 
 use super::history::History;
 use super::support::{WALL_MS, append, open_as_leader, open_dir, settle, topic_partition, try_open};
@@ -352,6 +352,99 @@ fn the_scrub_finds_corruption_in_a_running_log_and_keeps_the_old_bytes() {
     );
 }
 
+fn originals(fs: &SimFs) -> usize {
+    fs.paths()
+        .iter()
+        .filter(|path| path.starts_with("/log/t-0/corrupt"))
+        .count()
+}
+
+/// Opens the log without leading it, so that it counts as one of several replicas.
+fn follow(fs: &SimFs) -> (Arc<LogDir>, Arc<Partition>) {
+    let dir = open_dir(fs);
+    let options = PartitionOptions {
+        id: PartitionId(1),
+        topic_partition: topic_partition("t", 0),
+        topic_id: TopicId([7; 16]),
+        config: config(),
+    };
+    let partition = Partition::open(&dir, options, WALL_MS).unwrap();
+    settle(&dir, &[&partition]);
+    (dir, partition)
+}
+
+fn fail_reads(fs: &SimFs, path: &Path, times: u32) {
+    fs.inject(Fault {
+        path_suffix: path.to_str().unwrap().to_owned(),
+        operation: Operation::Read,
+        effect: Effect::Fails(libc::EIO),
+        after: 0,
+        times,
+    });
+}
+
+#[test]
+fn the_original_of_a_segment_is_removed_after_its_repair_but_not_after_an_accepted_loss() {
+    let sample = Sample::new();
+    let (path, content) = sample.files(is_segment).swap_remove(1);
+    let (fs, dir, partition) = sample.start_with(&path, Some(&content[..100]));
+    assert_eq!(originals(&fs), 1);
+    sample.repair(&dir, &partition);
+    assert_eq!(originals(&fs), 0);
+
+    let (fs, _dir, partition) = sample.start_with(&path, Some(&content[..100]));
+    let range = partition.corrupt_ranges().remove(0);
+    partition
+        .fill(range.first_offset..range.end_offset, &[], WALL_MS)
+        .unwrap();
+    assert_eq!(originals(&fs), 1);
+}
+
+#[test]
+fn an_unreadable_block_of_a_replica_is_corrupt_and_can_be_filled() {
+    let sample = Sample::new();
+    let (dir, partition) = follow(&sample.fs);
+    let (path, _) = sample.files(is_segment).swap_remove(1);
+    fail_reads(&sample.fs, &path, u32::MAX);
+    scrub(&dir, &partition);
+    assert_eq!((partition.corrupt_ranges().len(), originals(&sample.fs)), (1, 1));
+    sample.fs.heal();
+    sample.repair(&dir, &partition);
+    partition.set_leadership(EPOCH).unwrap();
+    settle(&dir, &[&partition]);
+    sample.history.check_served(&partition, &String::new);
+}
+
+#[test]
+fn a_read_error_that_passes_costs_a_replica_nothing() {
+    let sample = Sample::new();
+    let (dir, partition) = follow(&sample.fs);
+    fail_reads(&sample.fs, &sample.files(is_segment)[1].0, 2);
+    scrub(&dir, &partition);
+    assert_eq!((partition.corrupt_ranges(), originals(&sample.fs)), (vec![], 0));
+}
+
+#[test]
+fn an_only_replica_keeps_a_segment_that_it_cannot_read() {
+    let sample = Sample::new();
+    let (dir, partition) = start(&sample.fs);
+    fail_reads(&sample.fs, &sample.files(is_segment)[1].0, u32::MAX);
+    scrub(&dir, &partition);
+    sample.fs.heal();
+    sample.history.check_served(&partition, &String::new);
+}
+
+#[test]
+fn a_replica_without_space_for_a_salvage_goes_offline() {
+    let sample = Sample::new();
+    let (dir, partition) = follow(&sample.fs);
+    let (path, content) = sample.files(is_segment).swap_remove(1);
+    sample.fs.corrupt(&path, Some(&flipped(&content, 70, 0)));
+    sample.fs.set_capacity(Some(sample.fs.used_bytes() + 100));
+    scrub(&dir, &partition);
+    assert!(matches!(partition.log_tail(1), Err(Error::LogOffline { .. })));
+}
+
 #[test]
 fn a_segment_from_a_backup_ends_the_corruption() {
     let sample = Sample::new();
@@ -440,7 +533,10 @@ fn a_power_failure_during_a_salvage_or_a_repair_hides_no_loss() {
             let (dir, partition) = start(&fs);
             sample.check_sound_part(&partition, &context);
             let is_kept = |path: &PathBuf| fs.read(path).unwrap() == changed;
-            assert!(fs.paths().iter().any(is_kept), "{context}");
+            assert!(
+                fs.paths().iter().any(is_kept) || partition.corrupt_ranges().is_empty(),
+                "{context}"
+            );
             sample.repair(&dir, &partition);
             sample.history.check_served(&partition, &|| context.clone());
         }
