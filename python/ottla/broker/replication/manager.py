@@ -109,7 +109,7 @@ class ReplicaManager:
         inventory: PartitionInventory | None = None,
         offline: OfflineReplicas | None = None,
         was_clean: bool = False,
-        on_not_opened: Callable[[bytes, int], None] = lambda _topic_id, _index: None,
+        on_not_opened: Callable[[bytes, int, bool], None] = lambda _topic_id, _index, _has_files: None,
         stall_timeout_s: float = STALL_TIMEOUT_S,
     ) -> None:
         """Create the manager.
@@ -118,7 +118,8 @@ class ReplicaManager:
             inventory: The partitions found in the log directories at startup. None means that there were none.
             offline: Tracks the replicas in offline log directories.
             was_clean: Whether the last shutdown was clean, so that every partition ever created should exist.
-            on_not_opened: Called with the topic id and index of a replicated partition that failed to open.
+            on_not_opened: Called with the topic id and index of a replicated partition that failed to open, and with
+                whether startup had found its files.
             stall_timeout_s: How long a publication waits for a disk that makes no progress.
         """
         self.before_deletion: Callable[[list[tuple[str, int]], list[tuple[str, int]]], Awaitable[None]] | None = None
@@ -212,7 +213,8 @@ class ReplicaManager:
         for opening in work.failed:
             role = opening.role
             if len(role.replicas) > 1 if isinstance(role, Leader) else role.leader_id >= 0:
-                self._on_not_opened(opening.topic_id, opening.partition)
+                has_files = self._inventory.holds(opening.topic, opening.partition, opening.topic_id)
+                self._on_not_opened(opening.topic_id, opening.partition, has_files)
 
     async def _apply_late_work(self) -> list[_Work]:
         """Reconcile finished late work with the current metadata, and return the work that is now complete."""

@@ -41,7 +41,7 @@ class Replication:
         dirs: DataDirs,
         inventory: PartitionInventory,
         disk_threads: Sequence[trio.CapacityLimiter],
-        on_not_opened: Callable[[bytes, int], None],
+        on_not_opened: Callable[[bytes, int, bool], None],
         is_repair_stuck: Callable[[Partition], bool],
     ) -> None:
         node_id = metadata.node_id

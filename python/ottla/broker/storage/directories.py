@@ -198,9 +198,11 @@ class DirectoryAssignments:
         registration = self._image.partition(partition.topic, partition.partition)
         return registration is not None and len(registration.replicas) > 1
 
-    def on_not_opened(self, topic_id: bytes, index: int) -> None:
+    def on_not_opened(self, topic_id: bytes, index: int, has_files: bool) -> None:
         """Report a replica that could not be opened, so that other replicas take over until it is."""
-        self._pending[uuid.UUID(bytes=topic_id), index] = DIRECTORY_FULL
+        # A replica on a full disk can still be elected. One with unreadable files would then lead for good, because
+        # no follower could join its ISR.
+        self._pending[uuid.UUID(bytes=topic_id), index] = DIRECTORY_FAILED if has_files else DIRECTORY_FULL
         self._woken.set()
 
     def _report_changes(self, changed: Mapping[uuid.UUID, Collection[int]] | None) -> None:
