@@ -88,15 +88,21 @@ impl Loader<'_> {
     /// Returns whether it changed anything.
     pub(super) fn restore_segment_files(&mut self, names: &[String]) -> io::Result<bool> {
         let (fs, dir) = (&*self.context.files.fs, self.context.dir);
-        let Some(contents) = self.context.cell.contents().filter(|_| self.is_recorded) else {
-            return Ok(false);
-        };
         let files = names.iter().filter_map(|name| parse_file_name(name));
         let found: BTreeSet<i64> = files
             .filter(|(_, suffix)| *suffix == "log")
             .map(|(base, _)| base)
             .collect();
         let durable_offset = self.durable_offset();
+        let Some(contents) = self.context.cell.contents().filter(|_| self.is_recorded) else {
+            // The journal knows the end of a log that is too young to be in the manifest.
+            let is_missing = found.is_empty() && self.log_start_offset < durable_offset;
+            if is_missing {
+                fs.open(&dir.join(file_name(self.log_start_offset, "log")), OpenMode::Create)?;
+                self.suspects.insert(self.log_start_offset);
+            }
+            return Ok(is_missing);
+        };
         let recorded_below = durable_offset.min(self.context.cell.recorded_below());
         let (mut missing, mut obsolete) = (BTreeSet::new(), Vec::new());
         // The active segment has grown since its entry was made.
@@ -205,6 +211,7 @@ impl Loader<'_> {
         }
         let end_offset = inspection.runs.last().map_or(base_offset, |run| run.offsets.end);
         let lost_end = lost.last().map_or(end_offset, |range| range.end_offset);
+        let has_lost = !lost.is_empty();
         let is_recorded = self.is_recorded;
         let recovery_point = self.context.recovery_point;
         self.record(|contents| {
@@ -225,9 +232,10 @@ impl Loader<'_> {
                 let parts = inspection.runs.iter().map(|run| (&*file, run.bytes.clone()));
                 salvage::replace(fs, dir, base_offset, SALVAGED, parts)?;
             }
-            if next_base.is_none() && lost_end > end_offset {
-                // The name of an empty segment keeps the log end offset, so that no offset is used twice.
-                fs.open(&dir.join(file_name(lost_end, "log")), OpenMode::Create)?;
+            if next_base.is_none() && has_lost {
+                // The name of an empty segment keeps the log end offset, so that no offset is used twice. New records
+                // must go there in any case, because an operator may replace the salvaged file with its backup.
+                fs.open(&dir.join(file_name(lost_end.max(end_offset), "log")), OpenMode::Create)?;
                 fs.sync_dir(dir)?;
             }
             Ok(())

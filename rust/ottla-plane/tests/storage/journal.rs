@@ -50,6 +50,16 @@ fn put(fs: &SimFs, path: &str, content: &[u8]) {
 }
 
 #[test]
+fn a_log_that_loses_its_only_segment_before_it_is_in_the_manifest_is_corrupt() {
+    let fs = SimFs::new(1);
+    drop(journaled(&fs, &[b"a", b"b"]));
+    fs.restart(Crash::ProcessDies);
+    fs.corrupt(Path::new("/log/t-0/00000000000000000000.log"), None);
+    let range = open(&open_dir(&fs), "t", synced()).corrupt_ranges().remove(0);
+    assert_eq!(range.first_offset..range.end_offset, 0..2);
+}
+
+#[test]
 fn small_appends_to_many_logs_share_one_write_and_one_sync() {
     let fs = SimFs::new(1);
     let dir = open_dir(&fs);
