@@ -25,6 +25,7 @@ from ottla.broker.config.bucket import URL
 from ottla.broker.config.endpoints import InvalidEndpoint, parse_endpoints
 from ottla.broker.config.protection import AUTHORIZER, ZOOKEEPER_AUTHORIZERS
 from ottla.broker.config.sources import CLIENT_FILE, UNUSED_VARIABLES
+from ottla.broker.config.sync import SKIP_SYNCS
 from ottla.broker.metadata.core.delta import InconsistentMetadata
 from ottla.broker.metadata.core.records import MalformedRecord
 from ottla.broker.node import SWITCH_INTERVAL_S, Ready, Server
@@ -219,6 +220,8 @@ def _run(settings: Mapping[str, str]) -> int:
         log.warning("unknown_configurations", keys=", ".join(unknown))
     if idle := sorted(config.without_effect()):
         log.warning("configurations_without_effect", keys=", ".join(idle))
+    if config.boolean(SKIP_SYNCS):
+        log.warning("syncs_skipped", reason="a power failure loses acknowledged records", remedy=f"remove {SKIP_SYNCS}")
     directories = config.names("log.dirs") or config.names("log.dir")
     if not config.text(AUTHORIZER) and any(os.access(Path(name, SECURITY), os.F_OK) for name in directories[:1]):
         log.warning("serving_unsecured", reason="this data was served with --secure", remedy="add --secure")
