@@ -634,8 +634,8 @@ class Partition:
     def fill(self, first_offset: int, end_offset: int, batches: bytes, *, wall_ms: int) -> bool:
         """Put whole batches from another replica in the place of corrupt offsets. Blocking.
 
-        Offsets without a batch stay absent for good, so no batches at all accept the loss. Each call rewrites the
-        segments concerned, and pauses the partition meanwhile.
+        Offsets without a batch stay absent for good. Each call rewrites the segments concerned, and pauses the
+        partition meanwhile.
 
         Returns:
             False if the offsets are not all within one corrupt range.
@@ -645,6 +645,9 @@ class Partition:
                 if the log is not online or the disk is full.
             OSError: The disk failed.
         """
+
+    def accept_loss(self, first_offset: int, end_offset: int, *, wall_ms: int) -> bool:
+        """Like `fill`, with batches that have no records, and the abort markers that are known. Blocking."""
 
     def lost_range(self) -> tuple[int, int] | None:
         """Return the unsynced offsets (first, end) that were below the high watermark, and that this startup lacks.

@@ -63,9 +63,11 @@ class LogScrubber:
         """Verify about `budget_bytes`, and salvage the corrupt segments among them. Blocking.
 
         Returns:
-            The bytes verified, the cost in bytes for throttling, and whether the pass is complete. A segment that
-            cannot be read is reported in `DataPlane.warnings`.
+            The bytes verified, the cost in bytes for throttling, and whether the pass is complete.
         """
+
+    def take_failures(self) -> list[tuple[str, int, str]]:
+        """Return the topic, partition and reason of each segment that could be neither verified nor salvaged."""
 
 @final
 class RecordedLog:

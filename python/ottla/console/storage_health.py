@@ -77,6 +77,12 @@ def _repairing(group: _Group) -> Finding:
     return Finding("warning", what, group.lines, "It copies them from another replica by itself.", topic=group.topic)
 
 
+def _unverified(group: _Group) -> Finding:
+    what = f"Broker {group.broker_id} has segments that are damaged or unreadable: {group.places}"
+    remedy = "Check the broker's disk, and free as much space as one segment takes. The scrub then tries again."
+    return Finding("bad", what, group.lines, remedy, topic=group.topic)
+
+
 def _journal_fault(group: _Group) -> Finding:
     what = f"Broker {group.broker_id} found its journal damaged at startup: {group.places}"
     remedy = (
@@ -89,6 +95,12 @@ def _journal_fault(group: _Group) -> Finding:
 def _repaired(group: _Group) -> Finding:
     what = f"Broker {group.broker_id} has repaired damaged records: {group.places}"
     return Finding("warning", what, group.lines, "No record was lost. Check the broker's disk.", topic=group.topic)
+
+
+def _accepted(group: _Group) -> Finding:
+    what = f"Broker {group.broker_id} has given up damaged records, as the topic's setting allows: {group.places}"
+    remedy = "Have the producers send them again, and remove ottla.accept.lost.offsets from the topic."
+    return Finding("warning", what, group.lines, remedy, topic=group.topic)
 
 
 def _set_aside(group: _Group) -> Finding:
@@ -131,8 +143,10 @@ def _unsynced(group: _Group) -> Finding:
 _FINDINGS: Final[Mapping[str, Callable[[_Group], Finding]]] = {
     ConditionKind.CORRUPT: _corrupt,
     ConditionKind.REPAIRING: _repairing,
+    ConditionKind.UNVERIFIED: _unverified,
     ConditionKind.JOURNAL_FAULT: _journal_fault,
     ConditionKind.REPAIRED: _repaired,
+    ConditionKind.ACCEPTED: _accepted,
     ConditionKind.SET_ASIDE: _set_aside,
     ConditionKind.TRUNCATED: _truncated,
     ConditionKind.LOST: _lost,

@@ -4,6 +4,7 @@
 //! `lookup`. One lock guards all state and is never held across I/O: an operation copies what it needs under the lock,
 //! then accesses the files without it.
 
+mod accepted_loss;
 mod batches;
 mod changes;
 mod commit_gate;

@@ -42,6 +42,8 @@ pub struct Scrubber {
     queue: VecDeque<(Weak<Partition>, Range<i64>)>,
     current: Option<(Arc<Segment>, SegmentScan)>,
     unsaved_bytes: u64,
+    /// The logs with a segment that could be neither verified nor salvaged, each with the reason.
+    pub failures: Vec<(TopicPartition, String)>,
 }
 
 impl Scrubber {
@@ -52,6 +54,7 @@ impl Scrubber {
             queue: VecDeque::new(),
             current: None,
             unsaved_bytes: 0,
+            failures: Vec::new(),
         }
     }
 
@@ -101,6 +104,8 @@ impl Scrubber {
             {
                 self.dir
                     .warn(&format!("{} was not verified: {error}", partition.topic_partition()));
+                self.failures
+                    .push((partition.topic_partition().clone(), error.to_string()));
             }
             if self.current.is_none() {
                 let next = partition.segment_at(offsets.start).ok().and_then(|(_, next)| next);

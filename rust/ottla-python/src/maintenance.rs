@@ -157,6 +157,14 @@ impl LogScrubber {
         });
         (step.verified_bytes, step.cost_bytes, step.is_finished)
     }
+
+    fn take_failures(&self) -> Vec<(String, i32, String)> {
+        let mut scrubber = self.scrubber.lock().unwrap_or_else(PoisonError::into_inner);
+        let failures = scrubber.failures.drain(..);
+        failures
+            .map(|(name, reason)| (name.topic.to_string(), name.partition, reason))
+            .collect()
+    }
 }
 
 #[pyclass(frozen, get_all, module = "ottla._native")]

@@ -420,6 +420,12 @@ impl Partition {
         filled.map_err(|error| into_py(py, &error))
     }
 
+    #[pyo3(signature = (first_offset, end_offset, *, wall_ms))]
+    fn accept_loss(&self, py: Python<'_>, first_offset: i64, end_offset: i64, wall_ms: i64) -> PyResult<bool> {
+        let accepted = py.detach(|| self.core.accept_loss(first_offset..end_offset, wall_ms));
+        accepted.map_err(|error| into_py(py, &error))
+    }
+
     fn lost_range(&self) -> Option<(i64, i64)> {
         self.core.lost_range().map(|range| (range.start, range.end))
     }

@@ -70,6 +70,15 @@ def test_a_copy_is_intact_and_from_the_same_history(
     assert copyable(log(range(20, 60), epochs=own_epochs), peer) == expected
 
 
+@pytest.mark.parametrize(("live", "is_lost"), [((2, 3), True), ((2,), False)], ids=["all respond", "one is down"])
+def test_offsets_are_lost_only_when_every_peer_has_shown_that_it_has_no_copy(
+    live: tuple[int, ...], is_lost: bool
+) -> None:
+    repair, corrupt = Repair(), log(range(20, 45))
+    assert isinstance(run(repair, corrupt, dict.fromkeys(live, corrupt)), Wait)
+    assert repair.is_lost_everywhere(BOTH) is is_lost
+
+
 def test_a_peer_that_is_corrupt_in_the_same_place_is_skipped() -> None:
     step = run(Repair(), log(range(20, 45)), {2: log(range(10, 50)), 3: log(range(60, 70))})
     assert step == Fill(3, range(20, 45), bytearray(range(20, 45)))

@@ -16,6 +16,8 @@ from ottla._protocol.messages.describe_log_dirs import StorageCondition
 from ottla._protocol.messages.read_replica import ReadReplicaRequest, ReplicaLog
 from ottla._protocol.versions import ApiKey
 from ottla.broker.clock import now_ms, wall_ms
+from ottla.broker.config import ResourceType
+from ottla.broker.config.lost_offsets import accepted_offsets
 from ottla.broker.metadata.runtime import MetadataPublisher, Published
 from ottla.broker.observability.event_log import EventLog
 from ottla.broker.repair.api import READ_BYTES_MAX, describe
@@ -110,11 +112,11 @@ class Repairs:
             start_unless_stopped(self._nursery, self._repair, replica)
 
     def on_published(self, published: Published) -> None:
-        """Wake the repairs whose peers may have returned, changed or been repaired."""
+        """Wake the repairs whose peers or settings may have changed."""
         delta = published.delta
         for replica in self._replicas.values():
             is_changed = replica.index in delta.changed_partitions.get(replica.topic_id, ())
-            if is_changed or delta.changed_brokers or replica.topic_id in delta.removed_topics:
+            if is_changed or delta.changed_brokers or delta.changed_configs or replica.topic_id in delta.removed_topics:
                 replica.changed.set()
 
     def conditions(self) -> Iterator[StorageCondition]:
@@ -153,7 +155,8 @@ class Repairs:
             if not own.corrupt:
                 replica.repair.abandon_piece()
                 return 0
-            match replica.repair.next_step(own, self._peers_of(replica), now_ms()):
+            peers = self._peers_of(replica)
+            match replica.repair.next_step(own, peers, now_ms()):
                 case Read() as step:
                     await self._read(replica, step, own)
                 case Fill() as step:
@@ -162,6 +165,9 @@ class Repairs:
                 case Wait(until_ms):
                     await self._rely_on_bucket(replica, own)
                     self._log_stuck(replica)
+                    # The setting may be left over from an earlier loss, so it must not take the place of a repair.
+                    if replica.repair.is_lost_everywhere(peers) and await self._accept_loss(replica):
+                        return 0
                     return max(0, until_ms - now_ms()) / 1000
 
     def _peers_of(self, replica: _Replica) -> Peers:
@@ -212,6 +218,31 @@ class Repairs:
             self._record_repaired(replica, offsets, f"copied from broker {step.peer_id}")
         else:
             replica.repair.on_failure("has a copy of offsets that this log no longer lacks")
+
+    def _accepted(self, replica: _Replica) -> range | None:
+        """Return the first corrupt offsets whose loss the operator has accepted."""
+        overrides = self._metadata.image.config(ResourceType.TOPIC, replica.partition.topic)
+        for accepted in accepted_offsets(overrides, replica.index):
+            for corrupt in replica.partition.corrupt_ranges():
+                if lost := range(max(accepted.start, corrupt.first_offset), min(accepted.stop, corrupt.end_offset)):
+                    return lost
+        return None
+
+    async def _accept_loss(self, replica: _Replica) -> bool:
+        """Let readers pass some offsets whose loss the operator has accepted. Return whether there were any."""
+        lost, partition = self._accepted(replica), replica.partition
+        if lost is None:
+            return False
+        accept = partial(partition.accept_loss, lost.start, lost.stop, wall_ms=wall_ms())
+        try:
+            is_accepted = await in_thread(accept, limiter=self._disk_threads[partition.log_dir])
+        except (KafkaError, OSError) as error:
+            log.error("loss_not_accepted", **_fields(replica, lost), reason=str(error))
+            return False
+        if is_accepted:
+            log.warning("loss_accepted", **_fields(replica, lost))
+            self._report.record(replica.condition(ConditionKind.ACCEPTED, lost, "readers skip them", wall_ms()))
+        return is_accepted
 
     async def _rely_on_bucket(self, replica: _Replica, own: ReplicaLog) -> None:
         """Delete the local segments up to corrupt offsets that the bucket has, so that readers get them from there."""

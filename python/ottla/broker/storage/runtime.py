@@ -121,7 +121,7 @@ async def _tick(
     recover_log: Callable[[str, int], Awaitable[None]],
 ) -> None:
     full: set[str] = set()
-    corruption.check(nursery)
+    corruption.check()
     while True:
         await trio.sleep(TICK_S)
         plane.tick(now_ms(), wall_ms())
@@ -131,7 +131,7 @@ async def _tick(
         for path in sorted(full_before - full):
             log.info("log_dir_has_space", log_dir=path)
         log_warnings(plane)
-        corruption.check(nursery)
+        corruption.check()
         for topic, partition, reason in plane.take_offline():
             log.error("log_offline", topic=topic, partition=partition, reason=reason)
             nursery.start_soon(recover_log, topic, partition)

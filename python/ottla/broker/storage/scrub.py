@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
 import trio
 from msgspec.structs import replace
 
-from ottla._protocol.messages.describe_log_dirs import ScrubProgress
+from ottla._common.storage_conditions import ConditionKind
+from ottla._protocol.messages.describe_log_dirs import ScrubProgress, StorageCondition
 from ottla.broker.clock import rest, wall_ms
 from ottla.broker.threads import in_thread
 
@@ -38,6 +39,13 @@ class Scrub:
         self._plane = plane
         self._config = config
         self._by_log_dir = [ScrubProgress()] * log_dir_count
+        self._failures: list[dict[tuple[str, int], str]] = [{} for _ in range(log_dir_count)]
+        """By log directory, why a partition was not verified in the last pass or the current one."""
+
+    def conditions(self) -> Iterator[StorageCondition]:
+        for failures in self._failures:
+            for (topic, index), reason in failures.items():
+                yield StorageCondition(kind=ConditionKind.UNVERIFIED, topic=topic, partition_index=index, reason=reason)
 
     def progress(self) -> ScrubProgress:
         """Return the sum of all log directories. A pass is complete when that of each directory is."""
@@ -70,16 +78,21 @@ class Scrub:
         total_bytes = await in_thread(scrubber.begin)
         progress = replace(self._by_log_dir[log_dir], verified_bytes=0, total_bytes=total_bytes)
         pass_cost_bytes = 0
+        failures: dict[tuple[str, int], str] = {}
         while True:
             self._by_log_dir[log_dir] = progress
             rate = await self._rate()
             verified_bytes, cost_bytes, is_finished = await in_thread(partial(scrubber.step, min(STEP_BYTES, rate)))
             pass_cost_bytes += cost_bytes
-            if is_finished:
-                break
+            for topic, index, reason in scrubber.take_failures():
+                failures[topic, index] = self._failures[log_dir][topic, index] = reason
             # Logs grow during a pass.
             progress = replace(progress, verified_bytes=min(progress.verified_bytes + verified_bytes, total_bytes))
+            if is_finished:
+                break
             await trio.sleep(cost_bytes / rate)
-        passes = progress.passes + 1
-        self._by_log_dir[log_dir] = replace(progress, verified_bytes=total_bytes, passes=passes, last_pass_ms=wall_ms())
+        self._failures[log_dir] = failures
+        if not failures:
+            progress = replace(progress, verified_bytes=total_bytes)  # retention may have removed the rest
+        self._by_log_dir[log_dir] = replace(progress, passes=progress.passes + 1, last_pass_ms=wall_ms())
         return pass_cost_bytes

@@ -65,12 +65,12 @@ class Storage:
         self.strays = StrayCounts(log_dirs)
         self.unsynced = UnsyncedTopics(metadata)
         self.report = StorageReport()
-        self._corruption = CorruptionWatch(plane, metadata)
+        self._corruption = CorruptionWatch(plane)
         self.on_corruption_changed = self._corruption.on_changed
         self.on_corruption_changed.append(self.assignments.on_corruption_changed)
         self._scrub = Scrub(plane, len(log_dirs), lambda: metadata.broker_config)
         self.report.scrub = self._scrub.progress
-        self.report.sources.append(self.unsynced.conditions)
+        self.report.sources += [self.unsynced.conditions, self._scrub.conditions]
         self.moves = LogMoves(
             plane, log_dirs, config=lambda: metadata.broker_config, on_moved=self.assignments.on_moved
         )

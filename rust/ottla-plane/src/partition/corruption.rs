@@ -29,6 +29,14 @@ fn number_of(log: &Log, base_offset: i64) -> Option<usize> {
     (log.extent(number).segment.base_offset() == base_offset).then_some(number)
 }
 
+/// Where the batches for corrupt offsets come from.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Source {
+    Replica,
+    /// They only stand in for the lost ones.
+    AcceptedLoss,
+}
+
 impl State {
     fn has_replicas(&self) -> bool {
         !self.leader.is_leader || self.followers.is_some()
@@ -202,12 +210,16 @@ impl Partition {
     }
 
     /// Puts whole batches from another replica in the place of corrupt `offsets`. Offsets without a batch stay absent
-    /// for good, so no batches at all accept the loss. Returns `false` if the offsets are not corrupt. Blocking.
+    /// for good. Returns `false` if the offsets are not corrupt. Blocking.
     ///
     /// # Errors
     /// `CorruptBatch` if the batches are invalid, out of order or of other leader epochs; nothing has changed then.
     /// `Storage`, `NoSpace`, `NotLeader` while the log is paused, `LogOffline`, `LogClosed`.
     pub fn fill(&self, offsets: Range<i64>, batches: &[u8], wall_ms: i64) -> Result<bool> {
+        self.fill_from(Source::Replica, offsets, batches, wall_ms)
+    }
+
+    pub(super) fn fill_from(&self, source: Source, offsets: Range<i64>, batches: &[u8], wall_ms: i64) -> Result<bool> {
         // The sound batches around the range are copied by their headers.
         self.verify_unverified(offsets.clone())?;
         let _maintenance = lock(&self.maintenance);
@@ -239,7 +251,9 @@ impl Partition {
             self.check_space(segment_bytes + batches.len() as u64)?;
         }
         // Sequence numbers matter only near the end of the log, which spares most repairs a replay of all that follows.
-        let needs_replay = patch.has_transactions || (is_near_end && !batches.is_empty());
+        let may_change_producers = patch.has_transactions || (is_near_end && !batches.is_empty());
+        // After an accepted loss, the snapshots are all that remembers the lost commit markers.
+        let needs_replay = may_change_producers && source == Source::Replica;
         self.rewrite(wall_ms, |io| {
             // Until the last step, a crash leaves the range corrupt, and the segments with either size.
             io.cell.update_contents(self.topic_id, |contents| {
@@ -270,7 +284,9 @@ impl Partition {
                 Doubt::None
             })
         })?;
-        if let Err(error) = patch.remove_originals(&self.dir.files, &self.path, &cell.corrupt_ranges()) {
+        if source == Source::Replica
+            && let Err(error) = patch.remove_originals(&self.dir.files, &self.path, &cell.corrupt_ranges())
+        {
             let name = &self.topic_partition;
             self.dir
                 .warn(&format!("{name}: the original of a repaired segment stays: {error}"));

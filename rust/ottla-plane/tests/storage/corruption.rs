@@ -13,7 +13,7 @@ use ottla_log::sim_fs::{Crash, Effect, Fault, Operation, SimFs};
 use ottla_plane::partition::{Partition, PartitionOptions};
 use ottla_plane::scrub::Scrubber;
 use ottla_record::batch::Batches;
-use ottla_record::control::MarkerType;
+use ottla_record::control::{MarkerType, TransactionMarker};
 use ottla_record::types::{Isolation, TopicId};
 
 use super::history::History;
@@ -395,7 +395,7 @@ fn the_original_of_a_segment_is_removed_after_its_repair_but_not_after_an_accept
     let (fs, _dir, partition) = sample.start_with(&path, Some(&content[..100]));
     let range = partition.corrupt_ranges().remove(0);
     partition
-        .fill(range.first_offset..range.end_offset, &[], WALL_MS)
+        .accept_loss(range.first_offset..range.end_offset, WALL_MS)
         .unwrap();
     assert_eq!(originals(&fs), 1);
 }
@@ -492,6 +492,54 @@ fn an_accepted_loss_stays_accepted() {
         .map(|(_, bytes)| bytes.len())
         .sum();
     assert_eq!(served, sample.copy_of(0..i64::MAX).len() - lost);
+}
+
+#[test]
+fn an_accepted_loss_leaves_no_gap_and_keeps_its_abort_markers() {
+    let sample = Sample::new();
+    let abort_markers = |batches: &[(Range<i64>, Vec<u8>)]| -> Vec<(i64, i64)> {
+        let views = batches
+            .iter()
+            .map(|(_, bytes)| Batches::new(bytes).next().unwrap().unwrap());
+        let markers = views.filter(|batch| batch.is_control()).filter_map(|batch| {
+            let marker = TransactionMarker::parse(&batch).unwrap()?;
+            (marker.marker_type == MarkerType::Abort).then_some((batch.base_offset(), marker.producer_id))
+        });
+        markers.collect()
+    };
+    for (path, _) in sample.files(is_segment).into_iter().skip(1) {
+        let (fs, dir, partition) = sample.start_with(&path, Some(&[]));
+        let range = partition.corrupt_ranges().remove(0);
+        assert!(
+            partition
+                .accept_loss(range.first_offset..range.end_offset, WALL_MS)
+                .unwrap()
+        );
+        drop((dir, partition));
+        fs.restart(Crash::PowerFails);
+        let (dir, partition) = start(&fs);
+        assert_eq!(scrub(&dir, &partition), Vec::<String>::new());
+        let served = read_around_corruption(&partition);
+        assert!(served.windows(2).all(|pair| pair[0].0.end == pair[1].0.start));
+        assert_eq!(served.last().unwrap().0.end, sample.history.end());
+        assert_eq!(abort_markers(&served), abort_markers(&sample.batches));
+    }
+}
+
+#[test]
+fn the_backup_of_a_salvaged_active_segment_replaces_no_later_record() {
+    let sample = Sample::new();
+    let (path, content) = sample.files(is_segment).pop().unwrap();
+    let (fs, dir, partition) = sample.start_with(&path, Some(&flipped(&content, 66, 0)));
+    partition.verify(sample.history.end() - 1).unwrap();
+    partition.configure(LogConfig::default());
+    append(&partition, &[b"new"], WALL_MS);
+    settle(&dir, &[&partition]);
+    stop(&dir, &partition);
+    fs.corrupt(&path, Some(&content));
+    let (_dir, partition) = start(&fs);
+    assert_eq!(partition.corrupt_ranges(), []);
+    assert_eq!(read_around_corruption(&partition).len(), sample.batches.len() + 1);
 }
 
 #[test]

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from ottla._native import decode_batches
-from ottla.client import ResourceType
+from ottla.client import ResourceType, TopicPartition
 from ottla.client.sync import Admin
 from ottla.errors import ErrorCode
 from ottla.offline.check import Summary, check_directory
@@ -100,6 +100,20 @@ def test_readers_pass_what_the_scrub_has_found_once_the_loss_is_accepted(data_di
         wait_until(lambda: "loss_accepted" in broker.output_path.read_text())
         assert wire.values("topic") == VALUES[:15] + VALUES[16:]
     assert findings(data_dir) == []
+
+
+@pytest.mark.slow
+def test_a_coordinator_loads_once_the_loss_of_its_last_record_is_accepted(data_dir: Path) -> None:
+    at = TopicPartition("topic", 0)
+    with BrokerProcess(data_dir, settings=SETTINGS) as broker, Admin(broker.bootstrap_servers) as admin:
+        for offset in (3, 7):
+            admin.groups.set_offsets("group", {at: offset})
+    (path,) = (path for path in data_dir.glob("__consumer_offsets-*/*.log") if path.stat().st_size)
+    path.write_bytes(path.read_bytes()[:-1])
+    index = path.parent.name.rpartition("-")[2]
+    with BrokerProcess(data_dir, settings=SETTINGS) as broker, Admin(broker.bootstrap_servers) as admin:
+        admin.configs.alter(ResourceType.TOPIC, "__consumer_offsets", {"ottla.accept.lost.offsets": f"{index}:0-9"})
+        assert [lag.committed for lag in admin.groups.lag(admin.groups.describe("group"))] == [3]
 
 
 def test_a_wrong_topic_id_in_one_of_several_directories_is_corrected(data_dir: Path, tmp_path: Path) -> None:

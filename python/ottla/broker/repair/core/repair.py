@@ -80,6 +80,8 @@ class Repair:
         self._retry_ms: int | None = None
         self._outcomes: dict[int, Callable[[range], str]] = {}
         """By peer, a function that says why it has not supplied some offsets."""
+        self._without_copy: set[int] = set()
+        """The peers whose logs, as described in the current round, have no copy."""
         self.is_stuck = False
         """Whether a whole round has found no copy, and none has been found since."""
 
@@ -105,6 +107,7 @@ class Repair:
     def _begin_round(self, peers: Peers) -> None:
         self._remaining = list(peers.live)
         self._retry_ms = None
+        self._without_copy = set()
         self._outcomes = {peer_id: self._outcomes[peer_id] for peer_id in peers.live if peer_id in self._outcomes}
         self._outcomes |= dict.fromkeys(peers.down, lambda _: "is down")
 
@@ -130,7 +133,9 @@ class Repair:
             self._piece = _Piece(found[0], found[0].start, peer)
             self.is_stuck = False
         else:
-            self._outcomes[self._remaining.pop(0)] = partial(why_no_copy, own, peer)
+            peer_id = self._remaining.pop(0)
+            self._outcomes[peer_id] = partial(why_no_copy, own, peer)
+            self._without_copy.add(peer_id)
 
     def _on_read(self, piece: _Piece, own: ReplicaLog, peer: ReplicaLog, response: ReadReplicaResponse) -> None:
         # The peer may have been truncated since its last response, or have found corruption as it read.
@@ -163,6 +168,10 @@ class Repair:
     def abandon_piece(self) -> None:
         """Release the memory of a copy in progress. The next step queries the same peer again."""
         self._piece = None
+
+    def is_lost_everywhere(self, peers: Peers) -> bool:
+        """Return whether every peer has shown that it has no copy. One that is down or silent may still have one."""
+        return self._without_copy.issuperset((*peers.live, *peers.down))
 
     def why_stuck(self, offsets: range) -> str:
         """Say for each peer why it has not supplied these offsets."""
