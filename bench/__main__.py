@@ -107,13 +107,11 @@ def _render() -> None:
 
 
 def _start_run(options: argparse.Namespace, data: Path, *, is_published: bool) -> Run:
-    """Return the run that `--only` continues, or a new one. Exits if the figures would be mislabeled or mixed."""
+    """Return the run that `--only` continues, or a new one. Exits if the figures would be mislabeled."""
     setup = _setup(options.scale)
-    if options.only and (earlier := results.read(data)):
-        if earlier.setup == setup:
+    for earlier in results.read(data):
+        if options.only and earlier.setup == setup:
             return earlier
-        if is_published:
-            sys.exit(f"{data} is from {earlier.setup}, but this is {setup}. Measure all cases, or pass --draft.")
     commit = _output("git", "rev-parse", "--short=10", f"{options.commit}^{{commit}}")
     if is_published and build_info()["profile"] != "release":
         sys.exit(f"The installed Ottla is {setup.ottla}. Install a release build, or pass --draft.")
@@ -122,7 +120,7 @@ def _start_run(options: argparse.Namespace, data: Path, *, is_published: bool) -
             f"{len(differing)} installed files, such as {differing[0]}, are not those of commit {commit}. "
             "Name the wheel's commit with --commit, or pass --draft."
         )
-    return Run(datetime.now(UTC).date().isoformat(), commit, setup, dict.fromkeys(CASES))
+    return Run(datetime.now(UTC).date().isoformat(), commit, setup, dict.fromkeys(options.only or CASES))
 
 
 def main() -> int:

@@ -1,9 +1,10 @@
-"""The data file of one run, and the tables that are rendered from it."""
+"""The data file of the runs, and the tables that are rendered from it."""
 
 from __future__ import annotations
 
 import math
 import re
+from collections.abc import Iterable
 from pathlib import Path
 from statistics import median
 from typing import Final
@@ -52,15 +53,21 @@ class Run(msgspec.Struct):
     """By name, in the table's order. `None` if the case failed or has not run."""
 
 
-def read(path: Path) -> Run | None:
-    return msgspec.json.decode(path.read_bytes(), type=Run) if path.exists() else None
+def read(path: Path) -> list[Run]:
+    """Return the runs, oldest first. No case is in more than one."""
+    return msgspec.json.decode(path.read_bytes(), type=list[Run]) if path.exists() else []
 
 
 def write(run: Run, path: Path) -> None:
-    """Replace the file atomically, so that an interrupted run keeps its earlier cases."""
+    """Add a run, whose cases replace those of earlier runs. The file is replaced atomically."""
+    runs = []
+    for earlier in read(path):
+        if cases := {name: case for name, case in earlier.cases.items() if name not in run.cases}:
+            runs.append(msgspec.structs.replace(earlier, cases=cases))
+    runs.append(run)
     path.parent.mkdir(parents=True, exist_ok=True)
     new = path.with_suffix(".new")
-    new.write_bytes(msgspec.json.format(msgspec.json.encode(run), indent=1) + b"\n")
+    new.write_bytes(msgspec.json.format(msgspec.json.encode(runs), indent=1) + b"\n")
     new.replace(path)
 
 
@@ -82,25 +89,27 @@ def winner(row: Row, peer: str) -> str:
     return "Ottla" if (row.ottla[0] > row.peer[0]) == row.unit.endswith("/s") else f"**{peer}**"
 
 
-def table(run: Run | None, *, is_readme: bool = False) -> str:
-    """Render all rows with their provenance, or only the README's rows."""
-    if run is None:
-        return "`make bench` writes the figures here.\n"
+def _lines(runs: list[Run], *, only_headlines: bool) -> list[list[str]]:
     head = ["Median (range)", "Ottla", "Peer", "Peer's figure", "Better", "Rounds", "Peer's warm-up"]
     lines = [head, ["---", "---:", "---", "---:", "---", "---:", "---:"]]
-    for case in filter(None, run.cases.values()):
+    for case in (case for run in runs for case in run.cases.values() if case is not None):
         warm_up = f"{math.ceil(case.peer_warm_up_s)} s" if case.peer_warm_up_s else "none"
         for row in case.rows:
-            if row.is_headline or not is_readme:
+            if row.is_headline or not only_headlines:
                 figures = [_cell(row.ottla), case.peer, _cell(row.peer), winner(row, case.peer)]
                 lines.append([f"{row.what}, {row.unit}", *figures, str(len(row.ottla)), warm_up])
-    text = "".join(f"| {' | '.join(line[:5] if is_readme else line)} |\n" for line in lines)
-    if is_readme:
-        return text
+    return lines
+
+
+def _markdown(lines: Iterable[list[str]]) -> str:
+    return "".join(f"| {' | '.join(line)} |\n" for line in lines)
+
+
+def table(run: Run) -> str:
+    """Render all rows of a run with their provenance."""
     versions = ", ".join(f"{name} {version}" for name, version in run.setup.versions.items())
-    text = (
-        f"Ottla {run.setup.ottla}, commit `{run.commit}`, on {run.date}. Host: {run.setup.host}.\n{versions}.\n\n{text}"
-    )
+    text = f"Ottla {run.setup.ottla}, commit `{run.commit}`, on {run.date}. Host: {run.setup.host}.\n{versions}.\n\n"
+    text += _markdown(_lines([run], only_headlines=False))
     if missing := [f"`{name}`" for name, case in run.cases.items() if case is None]:
         text += f"\nCases that failed or did not run: {', '.join(missing)}.\n"
     return text
@@ -108,10 +117,14 @@ def table(run: Run | None, *, is_readme: bool = False) -> str:
 
 def pages(root: Path) -> dict[Path, str]:
     """Return the text that the page and the README must have. Raises ValueError unless each has one pair of markers."""
-    run, texts = read(root / DATA), {}
-    for page in (PAGE, README):
+    runs, texts = read(root / DATA), {}
+    tables = {
+        PAGE: "\n".join(map(table, runs)),
+        README: _markdown(line[:5] for line in _lines(runs, only_headlines=True)),
+    }
+    for page, figures in tables.items():
         parts = _MARKED.split((root / page).read_text())
         if len(parts) != 2:
             raise ValueError(f"{page} needs one pair of lines <!-- figures --> and <!-- /figures -->")
-        texts[root / page] = table(run, is_readme=page == README).join(parts)
+        texts[root / page] = figures.join(parts)
     return texts

@@ -44,6 +44,13 @@ def test_a_side_wins_only_with_every_round(unit: str, ottla: list[float], peer: 
     assert results.winner(Row("x", unit, False, ottla, peer), "Peer") == better
 
 
+def test_a_run_takes_its_cases_from_the_earlier_runs(tmp_path: Path) -> None:
+    setup = Setup("1.0 (release build)", "0" * 64, "2 cores", {}, 1)
+    for commit, names in {"first": "ab", "second": "c", "third": "bc"}.items():
+        results.write(Run("2027-01-01", commit, setup, dict.fromkeys(names)), tmp_path / "data")
+    assert {run.commit: "".join(run.cases) for run in results.read(tmp_path / "data")} == {"first": "a", "third": "bc"}
+
+
 def test_a_saved_run_is_rendered_with_its_failed_cases(tmp_path: Path) -> None:
     rows = [Row("Startup", "s", True, [0.25, 0.3, 0.9996], [3, 4, 5]), Row("Rate", "jobs/s", False, [12345], [99999])]
     setup = Setup("1.0 (release build)", "0" * 64, "2 cores", {"Java": "17"}, 1)
