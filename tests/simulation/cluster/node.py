@@ -52,6 +52,7 @@ class Node:
         """Its history is not the bucket's. If it exits for that reason, it is not restarted."""
         self.loses_power = False
         """Whether the next kill is a power failure."""
+        self._has_lost_power = False
         self.drops_pages = False
         """If set, a kill during a write is a power failure: it may occur before a failed sync is recorded."""
         self.process: ServerProcess | None = None
@@ -76,11 +77,16 @@ class Node:
             while self._repair:
                 self._repair.pop()()
             corrupt, self.corrupt_before_start = self.corrupt_before_start, None
-            if corrupt is not None:
+            # Nothing records the end of an unsynced log at a kill, so its last second cannot be told from a loss.
+            if corrupt is not None and (self.world.is_synced or not self._was_killed()):
                 corrupt(self)
             self.process = ServerProcess(self)
             self.world.loop.processes.append(self.process)
             self.world.nursery.start_soon(self.process.run)
+
+    def _was_killed(self) -> bool:
+        markers = {f"{log_dir}/.kafka_cleanshutdown" for log_dir in self.log_dirs}
+        return not self._has_lost_power and not markers.issubset(self.disk.paths())
 
     def kill(self) -> None:
         """Kill the process. After a power failure, peers see no closed connections until the host is back."""
@@ -97,6 +103,7 @@ class Node:
         if self.loses_power:
             self.boots += 1
             self._repair += [world.network.cut(self.host, other) for other in world.hosts]
+        self._has_lost_power = self.loses_power
         self.loses_power = self.drops_pages = False
         world.on_death(self)
 

@@ -27,6 +27,7 @@ SEGMENT_BYTES: Final = 2000
 """A segment holds three transactions."""
 SETTINGS: Final = {
     "ottla.sync.enable": "true",
+    "log.cleaner.enable": "false",  # a salvage closes the active segment, and each offset is compared
     "offsets.topic.num.partitions": str(len(NAMES)),
     "transaction.state.log.num.partitions": str(len(NAMES)),
     "share.coordinator.state.topic.num.partitions": str(len(NAMES)),
