@@ -158,6 +158,23 @@ def test_avro_is_resolved_by_name_alias_promotion_and_default() -> None:
         resolve(old, value | {"text": b"\xff"}, avro(new))
 
 
+@pytest.mark.parametrize(
+    ("old", "new", "exact", "rounded"),
+    [
+        ("int", "float", 2**30, 2**24 + 1),
+        ("long", "float", -(2**63), -(2**24) - 1),
+        ("long", "double", 2**60, 2**53 + 1),
+        ("long", "double", -(2**63), 2**63 - 1),
+        ("double", "float", 1.5, 0.1),
+    ],
+)
+def test_a_number_is_not_rounded_for_a_later_type(old: str, new: str, exact: float, rounded: float) -> None:
+    writer, reader = avro(record("R", n=old)), avro(record("R", n=new))
+    assert resolve(writer, {"n": exact}, reader) == {"n": exact}
+    with pytest.raises(ValueError, match=f"'n' is {rounded}, which a {new} would round"):
+        resolve(writer, {"n": rounded}, reader)
+
+
 def test_protobuf_is_resolved_by_number() -> None:
     old = protobuf("enum E {A = 0; B = 1;} message R {int32 amount = 1; string total = 2; E e = 3; string tag = 5;}")
     new = protobuf("enum E {A = 0; C = 1;} message R {int64 total = 1; E e = 3; int32 n = 4; repeated string tag = 5;}")

@@ -530,3 +530,29 @@ def test_a_name_that_moves_to_another_field_leaves_no_file_with_the_old_meaning(
         assert sync(topic, tmp_path) == []
     assert read(tmp_path) == [{"a_1": 1, "a": None}, {"a_1": None, "a": 2}]
     assert [each.summary.operation.value for each in table_at(tmp_path).snapshots()] == ["append", "replace", "append"]
+
+
+def synced_rows(topic: Topic, directory: Path) -> list[dict[str, Any]]:
+    """Bring the table up to date, and return the cells that are not null."""
+    assert sync(topic, directory) == []
+    rows = tables.values(tables.by_pyiceberg(directory))
+    return [{name: cell for name, cell in row.items() if cell is not None} for row in rows]
+
+
+@pytest.mark.parametrize(
+    ("first", "later", "expected"),
+    [
+        pytest.param(("long", 2**53 + 1), ("double", 0.5), {"n__json": "0.5"}, id="long-double"),
+        pytest.param(("long", 2**53 + 1), ("float", 0.5), {"n__json": "0.5"}, id="long-float"),
+        pytest.param(("double", 0.5), ("long", 2**53 + 1), {"n__json": "9007199254740993"}, id="double-long"),
+        pytest.param(("long", 2**60), ("double", 0.5), {"n": 0.5}, id="power-of-two"),
+        pytest.param(("int", 2**24 + 1), ("float", 0.5), {"n": 0.5}, id="int-float"),
+        pytest.param(("float", 0.5), ("int", 2**24 + 1), {"n": 2**24 + 1}, id="float-int"),
+    ],
+)
+def test_an_avro_promotion_rounds_no_integer(
+    topic: Topic, tmp_path: Path, first: Any, later: Any, expected: dict[str, Any]
+) -> None:
+    for kind, value in (first, later):
+        topic.add({"n": value}, schema=sinks.avro_schema(n=kind))
+    assert synced_rows(topic, tmp_path) == [{"n": first[1]}, expected]

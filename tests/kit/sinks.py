@@ -11,8 +11,10 @@ import polars
 from avro.datafile import DataFileReader
 from avro.io import DatumReader
 
+from ottla._schemas.formats.avro_codec import AvroCodec
 from ottla.client import ProducerRecord
 from ottla.connect import api
+from ottla.connect.convert.typed import to_schema
 from ottla.connect.runtime.calls import Calls
 from ottla.connect.runtime.delivery import Delivery
 
@@ -52,6 +54,12 @@ KEY_CHANGES: dict[str, Callable[[int], dict[str, Any]]] = {
 def delivery_of(task: Any, records: Sequence[api.SinkRecord]) -> Delivery:
     """The runtime's batches for a tolerant connector, without its retries and commits."""
     return Delivery(task, task.context, records, Calls())
+
+
+def avro_schema(**fields: Any) -> api.Schema | None:
+    """Return the schema that a converter gives to an Avro record with fields of these types."""
+    record = {"type": "record", "name": "R", "fields": [{"name": name, "type": kind} for name, kind in fields.items()]}
+    return to_schema(AvroCodec({"": json.dumps(record)}).type)
 
 
 def records_of(values: Sequence[Any], schema: api.Schema | None = None) -> list[api.SinkRecord]:

@@ -15,7 +15,7 @@ from ottla._columns.cells import Budget, Cells, column_unit_ns, is_json_text, is
 from ottla._schemas.logical import logical_type
 from ottla._schemas.resolution import branch_for, branches_of, counterparts, is_tagged
 from ottla._schemas.types import NUMBERS, TIMES, US, Field, Kind, Type, branch_names
-from ottla._schemas.values import EXPANDED_BYTES_MAX, Mismatch
+from ottla._schemas.values import EXACT_MAX, EXPANDED_BYTES_MAX, Mismatch
 
 _BUDGET_BYTES: Final = 4 * EXPANDED_BYTES_MAX
 _STRING: Final = Type("string")
@@ -254,8 +254,10 @@ def _scalars(array: pa.Array, writer: Type, reader: Type) -> pa.Array | None:
     try:
         if writer.kind in TIMES and reader.kind in ("int", "long"):
             return _stored_numbers(array, writer).cast(target)
+        if writer.kind in NUMBERS and reader.kind in ("float", "double"):
+            return _floats(array, reader)
         if _is_cast_exact(writer, reader):
-            return array.cast(target, safe=not _is_avro_promotion(writer, reader))
+            return array.cast(target)
     except pa.ArrowInvalid as error:
         raise Mismatch(f"does not fit its column of {reader.kind}: {error}") from None
     return None
@@ -281,9 +283,18 @@ def _is_cast_exact(writer: Type, reader: Type) -> bool:
     return kinds <= NUMBERS or kinds <= {"timestamp", "local-timestamp"} or kinds == {"time"}
 
 
-def _is_avro_promotion(writer: Type, reader: Type) -> bool:
-    """Avro's specification lets a reader round an integer to a float."""
-    return writer.wire in ("int", "long") and reader.wire in ("float", "double")
+def _floats(array: pa.Array, reader: Type) -> pa.Array:
+    """Convert numbers to floats or doubles, or raise `Mismatch` for one that would be rounded, as Avro would allow."""
+    floats = array.cast(arrow_type(reader), safe=False)
+    # Arrow's checked cast rounds a double, and rejects each large integer, even a power of two.
+    if pa.types.is_floating(array.type):
+        is_suspect = pc.and_(pc.not_equal(array, floats), pc.invert(pc.is_nan(array)))
+    else:
+        is_suspect = pc.greater_equal(pc.abs(floats), float(EXACT_MAX if reader.kind == "double" else 2**24))
+    for number, stored in zip(array.filter(is_suspect).to_pylist(), floats.filter(is_suspect).to_pylist(), strict=True):
+        if number != stored:
+            raise Mismatch(f"is {number}, which a {reader.kind} would round")
+    return floats
 
 
 def _symbols(array: pa.Array, writer: Type, reader: Type) -> pa.Array | None:

@@ -214,8 +214,7 @@ def _either(one: Type, other: Type) -> Type:
     if one.kind == other.kind in ("array", "map"):
         return replace(other, nullable=nullable, parts=(_either(one.parts[0], other.parts[0]),))
     found = merged(one, other)
-    # Without its `wire`, a double rejects a large integer, which Avro's promotion would round.
-    return replace(found, wire="") if found.kind == "double" else found
+    return replace(found, wire="") if found.kind == "double" else found  # neither alternative need store a double
 
 
 def _stored_form(type_: Type) -> tuple[str, int] | None:
