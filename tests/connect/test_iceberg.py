@@ -556,3 +556,25 @@ def test_an_avro_promotion_rounds_no_integer(
     for kind, value in (first, later):
         topic.add({"n": value}, schema=sinks.avro_schema(n=kind))
     assert synced_rows(topic, tmp_path) == [{"n": first[1]}, expected]
+
+
+@pytest.mark.parametrize(
+    ("first", "later", "text"),
+    [
+        pytest.param(("float", 1.5), ("double", 1234567.891), "1234567.891", id="float-double"),
+        pytest.param(("float", 1.5), ("double", 1e300), "1e300", id="beyond-float"),
+        pytest.param(("float", 1.5), ("int", 2**24 + 1), "16777217", id="float-int"),
+        pytest.param(("bytes", b"a"), ("string", "abcd"), '"abcd"', id="text-like-base64"),
+    ],
+)
+def test_a_column_that_cannot_widen_takes_no_value_that_it_would_change(
+    topic: Topic, tmp_path: Path, first: Any, later: Any, text: str
+) -> None:
+    for (kind, value), (other_kind, other) in ((first, ("bytes", b"\xff")), (later, ("string", "x"))):
+        inner = sinks.avro_schema(n=kind, b=other_kind)
+        assert inner is not None
+        topic.add({"in": {"n": value, "b": other}}, schema=struct({"in": inner}))
+    assert [row["in"] for row in synced_rows(topic, tmp_path)] == [
+        {"n": first[1], "b": b"\xff", "n__json": None, "b__json": None},
+        {"n": None, "b": None, "n__json": text, "b__json": '"x"'},
+    ]

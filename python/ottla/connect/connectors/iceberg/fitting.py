@@ -6,8 +6,10 @@ companion column `NAME__json`. A name that SQL engines cannot use, or cannot tel
 
 from __future__ import annotations
 
+import struct
 from collections.abc import Iterator, Sequence
 from itertools import chain
+from math import isnan
 from typing import Any, Final
 
 from msgspec.structs import replace
@@ -15,10 +17,10 @@ from msgspec.structs import replace
 from ottla._columns.arrow import arrow_type
 from ottla._columns.cells import is_json_text, is_text_decimal
 from ottla._columns.column_names import COMPANION, substitute_name
-from ottla._columns.widening import widened
+from ottla._columns.widening import is_number, widened
 from ottla._schemas.logical import LOGICAL, NANOSECONDS, logical_type
 from ottla._schemas.resolution import counterparts, is_tagged, merged
-from ottla._schemas.types import NULL, NUMBERS, Field, Type, branch_names
+from ottla._schemas.types import NULL, NUMBERS, TIMES, Field, Type, branch_names
 from ottla._schemas.values import Mismatch, to_json
 from ottla.connect.connectors.iceberg.columns import KAFKA_NAMES
 from ottla.connect.connectors.values import inferred_type
@@ -165,7 +167,7 @@ class Fitting:
 
     def _split(self, field: Field, rows: list[Row], column: Type) -> tuple[Type, list[Row]]:
         """Decide for each value whether it goes to the column, which cannot hold all of the field's type."""
-        if _has_stored_forms(field.type) or _has_stored_forms(column):
+        if _has_stored_forms(field.type) or _has_stored_forms(column) or _would_parse_text(column, field.type):
             return column, rows
         for may_widen in (self._may_widen, False):
             fit = [_fits(column, row[field.name], may_widen=may_widen) for row in rows]
@@ -242,6 +244,21 @@ def _has_stored_forms(type_: Type) -> bool:
     return is_tagged(type_) or type_.is_connect or type_.connect_name in LOGICAL or type_.logical in NANOSECONDS
 
 
+def _would_parse_text(column: Type, written: Type) -> bool:
+    """Return whether a column would read a string of Avro or Protobuf as JSON's are read, such as "abcd" as Base64."""
+    if column.kind == written.kind in _COLLECTIONS:
+        return _would_parse_text(column.parts[0], written.parts[0])
+    return bool(written.wire) and written.kind == "string" and column.kind in ("bytes", "decimal", *TIMES)
+
+
+def _is_exact_as_float(number: Any) -> bool:
+    try:
+        (single,) = struct.unpack("f", struct.pack("f", number))
+    except (OverflowError, struct.error):
+        return False
+    return bool(single == number) or isnan(single)
+
+
 def _fits(column: Type, value: Any, *, may_widen: bool) -> bool:
     if value is None or column.kind == "null" or is_json_text(column):
         return True
@@ -250,6 +267,8 @@ def _fits(column: Type, value: Any, *, may_widen: bool) -> bool:
     if column.kind in _COLLECTIONS:
         is_alike = isinstance(value, list if column.kind == "array" else dict)
         return is_alike and all(_fits(column.parts[0], one, may_widen=may_widen) for one in _elements([value]))
+    if column.kind == "float":
+        return is_number(value) and _is_exact_as_float(value)
     found = widened(plain := replace(column, wire=""), [value])
     return found is plain or (may_widen and column.kind in NUMBERS and found.kind in ("decimal", "double"))
 
