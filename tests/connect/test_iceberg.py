@@ -578,3 +578,15 @@ def test_a_column_that_cannot_widen_takes_no_value_that_it_would_change(
         {"n": first[1], "b": b"\xff", "n__json": None, "b__json": None},
         {"n": None, "b": None, "n__json": text, "b__json": '"x"'},
     ]
+
+
+@pytest.mark.parametrize("is_committed", [False, True])
+def test_a_column_widens_although_others_cannot(topic: Topic, tmp_path: Path, is_committed: bool) -> None:
+    first = {"f": 1.5, "b": b"\xff", "n": 2**53 + 1}
+    topic.add(first, schema=sinks.avro_schema(f="float", b="bytes", n="long"))
+    if is_committed:
+        sync(topic, tmp_path)
+    for _ in range(2):
+        topic.add({"f": 1234567.891, "b": "x", "n": 0.5}, schema=sinks.avro_schema(f="double", b="string", n="double"))
+    later = {"f": 1234567.891, "b__json": '"x"', "n__json": "0.5"}
+    assert synced_rows(topic, tmp_path) == [first, later, later]

@@ -7,7 +7,7 @@ companion column `NAME__json`. A name that SQL engines cannot use, or cannot tel
 from __future__ import annotations
 
 import struct
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from itertools import chain
 from math import isnan
 from typing import Any, Final
@@ -62,13 +62,15 @@ class Fitting:
     Args:
         table: The record with all columns of the table.
         may_widen: Whether a column may get a wider type.
+        fixed: The top-level columns that keep their types in any case.
 
     Attributes:
         companions: The paths of the fields that need a new companion column.
     """
 
-    def __init__(self, table: Type, *, may_widen: bool) -> None:
+    def __init__(self, table: Type, *, may_widen: bool, fixed: Collection[str] = ()) -> None:
         self._may_widen = may_widen
+        self._fixed = fixed
         self._owners: dict[str, Path] = {_folded(path): path for path in _paths(table)}
         """The column that has each dotted name, ignoring case."""
         self._owners |= dict.fromkeys(KAFKA_NAMES, ())  # no field has the empty path
@@ -76,7 +78,8 @@ class Fitting:
 
     def fitted(self, writer: Type, rows: Sequence[Row], columns: Type) -> tuple[Type, Sequence[Row]]:
         """Return the type and the rows for `columns`, which is the table's version of the writer's record."""
-        if self._holds(columns, writer) and self._has_usable_names(writer) and not _has_json_text(columns):
+        is_held = _holds(columns, writer, may_widen=self._may_widen and not self._fixed)
+        if is_held and self._has_usable_names(writer) and not _has_json_text(columns):
             return writer, rows
         copies = _copied(list(rows))
         return self._record(writer, copies, columns, ()), copies
@@ -88,15 +91,6 @@ class Fitting:
         """Reserve a path's name for its column. Return False if it is unusable, or another column has it."""
         name = path[-1]
         return name.isprintable() and name != "" and self._owners.setdefault(_folded(path), path) == path
-
-    def _holds(self, column: Type, written: Type) -> bool:
-        """Return whether a column holds all values of a type, if need be after it has widened."""
-        if not self._may_widen:
-            return _has_same_columns(column, written)
-        try:
-            return keeps_types(column, merged(column, written, strict=True))
-        except Mismatch:
-            return False
 
     # These methods change the rows in place. `prefix` is the path of their fields.
 
@@ -136,11 +130,13 @@ class Fitting:
         """Return the type for the values of a field that its column holds, and the rows with other values."""
         present = [row for row in rows if row.get(field.name) is not None]
         written, misfits = field.type, list[Row]()
-        if not self._holds(column, written) and not _have_records(column, written):
-            written, misfits = self._split(field, present, column)
+        path = (*prefix, field.name)
+        may_widen = self._may_widen and path[0] not in self._fixed
+        if not _holds(column, written, may_widen=may_widen) and not _have_records(column, written):
+            written, misfits = self._split(field, present, column, may_widen=may_widen)
         left_out = set(map(id, misfits))
         values = [row[field.name] for row in present if id(row) not in left_out]
-        return self._inner(written, values, column, (*prefix, field.name)), misfits
+        return self._inner(written, values, column, path), misfits
 
     def _inner(self, written: Type, values: list[Any], column: Type, prefix: Path) -> Type:
         """Fit the records within a field's values."""
@@ -165,17 +161,27 @@ class Fitting:
             parts.append(self._inner(part, own, known.get(name, NULL), (*prefix, name)))
         return replace(written, parts=tuple(parts))
 
-    def _split(self, field: Field, rows: list[Row], column: Type) -> tuple[Type, list[Row]]:
+    def _split(self, field: Field, rows: list[Row], column: Type, *, may_widen: bool) -> tuple[Type, list[Row]]:
         """Decide for each value whether it goes to the column, which cannot hold all of the field's type."""
         if _has_stored_forms(field.type) or _has_stored_forms(column) or _would_parse_text(column, field.type):
             return column, rows
-        for may_widen in (self._may_widen, False):
-            fit = [_fits(column, row[field.name], may_widen=may_widen) for row in rows]
+        for widens in (may_widen, False):
+            fit = [_fits(column, row[field.name], may_widen=widens) for row in rows]
             kept = [row[field.name] for row, fits in zip(rows, fit, strict=True) if fits]
             type_ = _type_in(column, kept)
-            if _have_records(column, type_) or self._holds(column, type_):
+            if _have_records(column, type_) or _holds(column, type_, may_widen=may_widen):
                 return type_, [row for row, fits in zip(rows, fit, strict=True) if not fits]
         return column, rows
+
+
+def _holds(column: Type, written: Type, *, may_widen: bool) -> bool:
+    """Return whether a column holds all values of a type, if need be after it has widened."""
+    if not may_widen:
+        return _has_same_columns(column, written)
+    try:
+        return keeps_types(column, merged(column, written, strict=True))
+    except Mismatch:
+        return False
 
 
 def _folded(path: Path) -> str:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from functools import reduce
 from typing import Any, Final, NamedTuple, TypeAlias
 
@@ -18,6 +18,7 @@ from ottla._columns.groups import gathered
 from ottla._schemas.keys import identity
 from ottla._schemas.registry.framing import SchemaId, framed, is_framed, split_id
 from ottla._schemas.types import Field, Type
+from ottla._schemas.values import Mismatch
 from ottla.connect.api import DataError, Schema, SchemaType, SinkRecord
 from ottla.connect.connectors import upserts
 from ottla.connect.connectors.iceberg.columns import KAFKA_COLUMNS, KEY
@@ -152,8 +153,22 @@ class Converted(NamedTuple):
     companions: Sequence[str]
 
 
-def converted(changes: Sequence[Change], layout: Layout, *, upsert: bool, may_widen: bool = True) -> Converted:
-    """Convert changes, or raise `DataError`. Without `may_widen`, no existing column changes its type."""
+class Misfit(DataError):
+    """A new or a stored value does not fit the type that a column would get. `column` is None if it is unknown."""
+
+    def __init__(self, message: str, column: str | None) -> None:
+        super().__init__(message)
+        self.column = column
+
+
+def column_at_fault(error: ValueError) -> str | None:
+    return error.path[0] if isinstance(error, Mismatch) and error.path else None
+
+
+def converted(
+    changes: Sequence[Change], layout: Layout, *, upsert: bool, may_widen: bool = True, fixed: Collection[str] = ()
+) -> Converted:
+    """Convert changes, or raise `DataError`. The `fixed` columns keep their types, and without `may_widen` all do."""
     by_schema: dict[int, list[int]] = {}
     for at, change in enumerate(changes):
         if change.row is not None:
@@ -169,14 +184,14 @@ def converted(changes: Sequence[Change], layout: Layout, *, upsert: bool, may_wi
     parts, companions, known = list[Part](), list[str](), layout
     try:
         for positions in by_schema.values():
-            fitting = Fitting(known.row, may_widen=may_widen)
+            fitting = Fitting(known.row, may_widen=may_widen, fixed=fixed)
             parts.append(_part(changes, positions, known, fitting, upsert=upsert))
             companions += fitting.companions
             if len(parts) < len(by_schema):  # the next part must also fit the columns of this one
                 known = known.with_writer(parts[-1].writer, parts[-1].schema_id)
         rows = assembled(parts, kafka, layout)
     except ValueError as error:
-        raise DataError(str(error)) from None
+        raise Misfit(str(error), column_at_fault(error)) from None
     named = list(changes)
     for part, positions in zip(parts, by_schema.values(), strict=True):
         for at in (at for at in positions if named[at].omitted):

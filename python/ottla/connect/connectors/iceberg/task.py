@@ -134,8 +134,8 @@ class IcebergTask(TopicSinkTask[IcebergConfig]):
         self._positions: dict[TopicPartition, Position] = {}
         self._buffer, self._records = Buffer(), 0
         self._since_s: float | None = None
-        self._lossy: list[Type] = []
-        """Row types to which a stored value cannot be converted."""
+        self._lossy: list[tuple[Type, str | None]] = []
+        """The latest row types that cannot hold the earlier values, each with the column at fault."""
         self._layout = self.table.layout
         self._key_fields = KeyFields(self.table.note(core.KEY_FIELDS))
 
@@ -264,11 +264,24 @@ class IcebergTask(TopicSinkTask[IcebergConfig]):
         except DataError as error:
             if middle := len(changes) // 2:
                 return self._add(changes[:middle]) and self._add(changes[middle:])
-            return self._add_without_widening(changes[0], error)
+            return self._add_with_fixed_columns(changes[0], error)
         return True
 
-    def _add_without_widening(self, change: Change, error: DataError) -> bool:
-        """A wider type may not hold the stored values. What needs one then goes to a companion column."""
+    def _add_with_fixed_columns(self, change: Change, error: DataError) -> bool:
+        """A wider type may not hold the stored values. What needs one then goes to a companion column.
+
+        Only the columns at fault keep their types. If the errors do not name them, all columns do.
+        """
+        fixed: set[str] = set()
+        latest = error
+        while isinstance(latest, rows.Misfit) and latest.column is not None and latest.column not in fixed:
+            fixed.add(latest.column)
+            try:
+                self._buffer_rows([change], fixed=fixed)
+            except DataError as next_error:
+                latest = next_error
+            else:
+                return True
         try:
             self._buffer_rows([change], may_widen=False)
         except DataError:
@@ -286,9 +299,9 @@ class IcebergTask(TopicSinkTask[IcebergConfig]):
         lasts = {(record.original_topic, record.original_partition): record for record in records}
         self._positions |= {last.origin: self.context.position_after(last) for last in lasts.values()}
 
-    def _buffer_rows(self, changes: Sequence[Change], *, may_widen: bool = True) -> None:
+    def _buffer_rows(self, changes: Sequence[Change], *, may_widen: bool = True, fixed: Collection[str] = ()) -> None:
         """Buffer all changes, or raise `DataError` and change nothing."""
-        made = rows.converted(changes, self._layout, upsert=self.config.upsert, may_widen=may_widen)
+        made = rows.converted(changes, self._layout, upsert=self.config.upsert, may_widen=may_widen, fixed=fixed)
         (batch, layout), changes = made.rows, made.changes
         self._check_widening(layout)
         if omitting := [change for change in changes if change.omitted]:
@@ -311,17 +324,19 @@ class IcebergTask(TopicSinkTask[IcebergConfig]):
         """Raise `DataError` unless the new types hold every buffered and stored value exactly."""
         if layout.row is self._layout.row or not (changed := layout.changed(self._layout)):
             return
-        problem = ""
+        problem = f"{', '.join(changed)} would need a type that cannot hold the earlier values exactly"
+        for row, column in self._lossy:
+            if row == layout.row:
+                raise rows.Misfit(problem, column)
         try:
-            if layout.row not in self._lossy:
-                part = layout.part(changed)
-                for buffered in self._buffer.batches:
-                    deque(part.upgraded(*buffered), 0)
-                self.table.check_rewrite(layout)
-                return
+            part = layout.part(changed)
+            for buffered in self._buffer.batches:
+                deque(part.upgraded(*buffered), 0)
+            self.table.check_rewrite(layout)
         except ValueError as error:
-            self._lossy, problem = [*self._lossy[-9:], layout.row], f": {error}"
-        raise DataError(f"{', '.join(changed)} would need a type that cannot hold the earlier values exactly{problem}")
+            column = rows.column_at_fault(error)
+            self._lossy = [*self._lossy[-9:], (layout.row, column)]
+            raise rows.Misfit(f"{problem}: {error}", column) from None
 
     def _keep_moved(self, key: bytes, new_keys: list[bytes]) -> None:
         for batch in self._rows([key], self._layout).to_batches():
