@@ -17,10 +17,12 @@ import polars
 import pytest
 
 from ottla._columns.cells import Budget
+from ottla._schemas.types import Field, Type
 from ottla.connect import api
 from ottla.connect.connectors.changes.types import named
 from ottla.connect.connectors.files.commits import Commits
 from ottla.connect.connectors.files.local import LocalConfig, LocalStore, LocalTask
+from ottla.connect.convert.typed import connect_form
 from ottla.connect.runtime.sink import Context
 from ottla.connect.settings import InvalidConfig
 from tests.kit.sinks import PARTITION, records_of, rows_of
@@ -294,3 +296,12 @@ def test_a_fifo_in_place_of_a_writers_claim_is_an_error(tmp_path: Path) -> None:
     os.mkfifo(tmp_path / "claim")
     with pytest.raises(api.ConnectError, match="claim is not a regular file"):
         LocalStore(tmp_path).read("claim")
+
+
+@pytest.mark.parametrize("suffix", ["avro", "jsonl", "parquet"])
+def test_a_large_json_integer_keeps_its_value_in_a_field_of_doubles(tmp_path: Path, suffix: str) -> None:
+    schema, convert = connect_form(Type("record", fields=(Field("n", Type("double")),)), is_json=True)
+    assert convert is not None
+    values = [{"n": 2**60}, {"n": -(2**70)}]
+    files, _ = written(tmp_path, records_of(list(map(convert, values)), schema), format=suffix)
+    assert rows_of(files) == values

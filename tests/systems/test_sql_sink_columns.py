@@ -16,7 +16,7 @@ from ottla._schemas.types import Field, Type
 from ottla.connect.api import DATE, FLOAT64, INT64, struct
 from ottla.connect.connectors.sql_sink import comparison
 from ottla.connect.connectors.sql_sink.rows import write_of
-from ottla.connect.convert.typed import to_schema
+from ottla.connect.convert.typed import connect_form, to_schema
 from tests.systems.databases import PostgreSql
 from tests.systems.servers import MariaDb, MySql
 from tests.systems.test_sql_sink import put, records, sink
@@ -158,3 +158,12 @@ def test_a_name_that_the_database_does_not_allow_gets_a_substitute(server: Any) 
     value = {"ctid": 1, "DB_ROW_ID": 2, "x": 3, "X": 4, "😀": 5, " padded ": 6, "long" * 20: 7, "long" * 21: 8, "": 9}
     assert write(server, value) == []
     assert sorted(rows(server)[0].values()) == sorted(value.values())
+
+
+def test_a_large_json_integer_keeps_its_digits_in_a_field_of_doubles(server: Any) -> None:
+    write(server, {"x": 1}, schema=struct({"x": INT64}))
+    schema, convert = connect_form(Type("record", fields=(Field("x", Type("double")),)), is_json=True)
+    assert convert is not None
+    values = [convert({"x": number}) for number in (1e23, 2**60, -(2**63))]
+    assert write(server, *values, first=1, schema=schema) == []
+    assert rows(server) == [{"x": number} for number in (1, 10**23, 2**60, -(2**63))]

@@ -24,7 +24,17 @@ from ottla._schemas import types
 from ottla._schemas.logical import LOGICAL, Nanos, logical_type, reader_of, writer_of
 from ottla._schemas.resolution import BRANCH, flattened, has_columns, is_tagged, row_type
 from ottla._schemas.types import ANY, MS, NUMBERS, TIMES, US, Kind, Type, annotated, branch_names
-from ottla._schemas.values import Convert, Converter, Mismatch, TooFine, nullable, parse_json_text, same, to_json
+from ottla._schemas.values import (
+    EXACT_MAX,
+    Convert,
+    Converter,
+    Mismatch,
+    TooFine,
+    nullable,
+    parse_json_text,
+    same,
+    to_json,
+)
 from ottla.connect.schema import (
     DATE,
     DECIMAL,
@@ -212,7 +222,12 @@ def _from_json(type_: Type, kind: Kind, finish: Convert) -> Convert:
     def convert(value: Any) -> Any:
         if isinstance(value, str) != is_text:
             raise Mismatch(f"is {reprlib.repr(value)}, which is not of type {kind}")
-        return finish(parse(value))
+        converted = finish(parse(value))
+        # A double that holds a large integer exactly is still printed with other digits: 2^60 as 1.152921504606847e18.
+        # Sinks use that text for decimal columns and for JSON, so such a value stays an integer.
+        if kind == "double" and type(value) is int and abs(value) > EXACT_MAX:
+            return value
+        return converted
 
     return convert
 
