@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from ottla._columns.records import BATCH_RECORDS, load_pyarrow, record_batch
 from ottla._common.topic_partition import TopicPartition
-from ottla._native import FetchedRecords, RecordSlice
+from ottla._native import FetchedRecords, RecordedLog, RecordSlice
 from ottla.client import EARLIEST, LATEST
 from ottla.client._consumer.decoding import OnDecodeError
 from ottla.errors import ErrorCode, KafkaError
@@ -28,6 +28,7 @@ from ottla.offline.index_files import (
     read_transaction_index,
 )
 from ottla.offline.journal import UNREPLAYED, has_unreplayed_journal
+from ottla.offline.manifest import read_manifest
 from ottla.offline.segment import OVERHEAD_BYTES, base_offset_of
 from ottla.sql.scan_range import Bound, TimeRange, offset_of
 
@@ -41,6 +42,7 @@ _HEADER: Final = struct.Struct(">qi4xb4xhi8xqq")
 """The fields of `_Header`."""
 _TRANSACTIONAL: Final = 0x10
 _CONTROL: Final = 0x20
+_NO_END: Final = 2**63 - 1
 
 
 class _Header(NamedTuple):
@@ -51,6 +53,23 @@ class _Header(NamedTuple):
     last_offset_delta: int
     max_timestamp_ms: int
     producer_id: int
+
+    @property
+    def end_offset(self) -> int:
+        return self.base_offset + self.last_offset_delta + 1
+
+
+class _CorruptRange(NamedTuple):
+    """Offsets whose records were synced, and are now corrupt or missing."""
+
+    first_offset: int
+    end_offset: int
+    reason: str
+
+    def error(self, at: TopicPartition) -> KafkaError:
+        last = "the end" if self.end_offset == _NO_END else self.end_offset - 1
+        text = f"{at}: offsets {self.first_offset} to {last} are corrupt: {self.reason}"
+        return KafkaError(ErrorCode.CORRUPT_MESSAGE, f"{text}. Offsets as from_ and to can exclude them")
 
 
 class Scan:
@@ -107,7 +126,8 @@ class Scan:
             Non-empty `pyarrow.RecordBatch` objects.
 
         Raises:
-            KafkaError: The topic does not exist, a broker does not respond in time, or a batch is corrupt.
+            KafkaError: The topic does not exist, a broker does not respond in time, or records in the range are
+                corrupt or missing.
             ValueError: The source is a data directory that does not have exactly one user topic, the source lacks
                 one of `partitions`, or a value does not match `schema`.
             OSError: The source is a path without partition directories, or a file cannot be read.
@@ -203,26 +223,46 @@ class Scan:
 
     def _from_directories(self, directories: Mapping[TopicPartition, Path]) -> Iterator[RecordSlice]:
         by_index = {at.partition: at for at in directories}
-        for at in (by_index[index] for index in self._choose(by_index)):
-            yield from self._from_directory(at, directories[at])
+        chosen = {by_index[index]: directories[by_index[index]] for index in self._choose(by_index)}
+        data_dir = next(iter(directories.values())).parent
+        manifest = self._check_manifest(data_dir, chosen)
+        for at, directory in chosen.items():
+            yield from self._from_directory(at, directory, manifest.get(directory.name))
+        # A running broker may have found corrupt batches meanwhile, and removed them from their segment.
+        self._check_manifest(data_dir, chosen)
 
-    def _from_directory(self, at: TopicPartition, directory: Path) -> Iterator[RecordSlice]:
+    def _check_manifest(self, data_dir: Path, directories: Mapping[TopicPartition, Path]) -> dict[str, RecordedLog]:
+        """Return the log manifest. Raise `KafkaError` if it shows that records in the range are corrupt or missing."""
+        manifest = read_manifest(data_dir)
+        for at, directory in directories.items():
+            for corrupt in _corrupt_ranges(directory, manifest.get(directory.name)):
+                from_offset, to_offset = self._file_offsets(at, directory)
+                if max(from_offset, corrupt.first_offset) >= min(to_offset, corrupt.end_offset):
+                    continue
+                # A running broker may have compacted or deleted the segment since the manifest was read.
+                if corrupt in _corrupt_ranges(directory, read_manifest(data_dir).get(directory.name)):
+                    raise corrupt.error(at)
+        return manifest
+
+    def _file_offsets(self, at: TopicPartition, directory: Path) -> tuple[int, int]:
+        """Like `_offsets`, but without deleted records, and always with an end."""
         from_offset, to_offset = self._offsets(at.partition)
-        from_offset = max(from_offset, _log_start_offset(at, directory))
-        if self._read_committed:
-            stable_offset = _last_stable_offset(directory)
-            to_offset = stable_offset if to_offset is None else min(to_offset, stable_offset)
-        for offset, path in _segments(directory, from_offset, self._times.from_ms):
-            if to_offset is not None and offset >= to_offset:
-                return
-            for records in self._from_segment(at, path, max(offset, from_offset)):
-                chosen, rest = records.split(offset=to_offset)
-                yield chosen
-                if rest:
-                    return
+        return max(from_offset, _log_start_offset(at, directory)), _NO_END if to_offset is None else to_offset
 
-    def _from_segment(self, at: TopicPartition, path: Path, offset: int) -> Iterator[RecordSlice]:
-        """Yield a segment's records from `offset` on. Raise `KafkaError` for a corrupt batch."""
+    def _from_directory(self, at: TopicPartition, directory: Path, log: RecordedLog | None) -> Iterator[RecordSlice]:
+        from_offset, to_offset = self._file_offsets(at, directory)
+        if self._read_committed:
+            to_offset = min(to_offset, _last_stable_offset(directory))
+        synced_bytes = {} if log is None else {base: size_bytes for base, size_bytes, _ in log.segments}
+        for base, path in _segments(directory, from_offset, self._times.from_ms):
+            offsets = range(max(base, from_offset), to_offset)
+            if not offsets:
+                return
+            yield from self._from_segment(at, path, offsets, synced_bytes.get(base, 0))
+
+    def _from_segment(self, at: TopicPartition, path: Path, offsets: range, synced_bytes: int) -> Iterator[RecordSlice]:
+        """Yield a segment's records within `offsets`. Raise `KafkaError` for a corrupt batch."""
+        offset = offsets.start
         indexed = []
         if self._read_committed:
             for index in sorted(path.parent.glob("*.txnindex")):
@@ -234,11 +274,19 @@ class Scan:
                 if size_bytes > len(data):  # a single batch exceeds READ_BYTES
                     data = os.pread(file.fileno(), size_bytes, position)
                 if len(data) < size_bytes or not size_bytes:
+                    if position < synced_bytes:
+                        text = f"{at}: the batch at offset {offset} is corrupt: {path.name} has none at byte {position}"
+                        raise KafkaError(ErrorCode.CORRUPT_MESSAGE, text)
                     return  # the last batch is still being written, or was torn by a crash
                 aborted = [(row.producer_id, row.first_offset) for row in indexed if row.last_offset >= offset]
                 fetched = FetchedRecords(*at, data[:size_bytes], offset, sorted(aborted, key=lambda row: row[1]))
                 while not fetched.is_empty:
-                    yield fetched.take_slice(BATCH_RECORDS)
+                    chosen, rest = fetched.take_slice(BATCH_RECORDS).split(offset=offsets.stop)
+                    yield chosen
+                    if rest:
+                        return
+                if fetched.next_offset >= offsets.stop:
+                    return
                 if fetched.error is not None:
                     text = f"{path.name}: the batch at offset {fetched.next_offset} is corrupt: {fetched.error}"
                     raise KafkaError(ErrorCode.CORRUPT_MESSAGE, text)
@@ -268,13 +316,39 @@ def _partition_directories(path: Path) -> dict[TopicPartition, Path]:
                 f"{path} has {len(topics)} topics: scan one of {', '.join(sorted(topics))} as {path}/TOPIC"
             )
         path = path / topics.pop()
-    found = [path] if path.is_dir() else path.parent.glob(f"{path.name}-*") if path.parent != Path() else []
+    found: set[Path] = set()
+    if path.is_dir():
+        found = {path}
+    elif path.parent != Path():
+        found = {directory for directory in path.parent.glob(f"{path.name}-*") if directory.is_dir()}
+        if found:  # the manifest also knows a partition whose directory is lost
+            found.update(path.parent / name for name in read_manifest(path.parent))
     directories = {}
     for directory in found:
         topic, _, index = directory.name.rpartition("-")
-        if topic and index.isdecimal() and (directory == path or topic == path.name) and directory.is_dir():
+        if topic and index.isdecimal() and (directory == path or topic == path.name):
             directories[TopicPartition(topic, int(index))] = directory
     return directories
+
+
+def _corrupt_ranges(directory: Path, log: RecordedLog | None) -> Iterator[_CorruptRange]:
+    """Yield a log's known corrupt ranges, and what its missing and shortened segments held."""
+    if log is None:
+        return
+    yield from map(_CorruptRange._make, log.corrupt_ranges)
+    for base, synced_bytes, _ in log.segments:
+        path = directory / f"{base:020}.log"
+        try:
+            if (size_bytes := path.stat().st_size) >= synced_bytes:
+                continue
+            first_offset = max((header.end_offset for header in _headers(path, base)), default=base)
+            reason = f"{path.name} has {size_bytes} bytes, but {synced_bytes} were synced"
+        except FileNotFoundError:
+            if path.with_suffix(".log.deleted").exists():  # retention renames before it writes the manifest
+                continue
+            first_offset, reason = base, f"{path.name} is missing"
+        bases = [*(other for other, _, _ in log.segments), *map(base_offset_of, directory.glob("*.log"))]
+        yield _CorruptRange(first_offset, min((other for other in bases if other > base), default=_NO_END), reason)
 
 
 def _segments(directory: Path, from_offset: int, from_ms: int | None) -> list[tuple[int, Path]]:
@@ -299,12 +373,13 @@ def _is_older(path: Path, timestamp_ms: int) -> bool:
 
 
 def _headers(path: Path, offset: int) -> Iterator[_Header]:
-    """Yield a segment's batch headers, from the last index entry at or before `offset`."""
+    """Yield the headers of a segment's complete batches, from the last index entry at or before `offset`."""
     position = _position(path, offset)
     with path.open("rb") as file:
+        size_bytes = os.fstat(file.fileno()).st_size
         while len(data := os.pread(file.fileno(), _HEADER.size, position)) == _HEADER.size:
             header = _Header(*_HEADER.unpack(data))
-            if header.length <= 0:
+            if header.length <= 0 or position + OVERHEAD_BYTES + header.length > size_bytes:
                 return
             yield header
             position += OVERHEAD_BYTES + header.length
@@ -331,12 +406,12 @@ def _last_stable_offset(directory: Path) -> int:
         for header in _headers(path, end_offset):
             if header.magic != 2 or header.base_offset < end_offset:
                 continue
-            end_offset = header.base_offset + header.last_offset_delta + 1
+            end_offset = header.end_offset
             if header.attributes & _CONTROL:
                 begun.pop(header.producer_id, None)
             elif header.attributes & _TRANSACTIONAL:
                 begun.setdefault(header.producer_id, header.base_offset)
-    return min(begun.values(), default=2**63 - 1)
+    return min(begun.values(), default=_NO_END)
 
 
 def _position(path: Path, offset: int) -> int:
