@@ -14,7 +14,7 @@ from ottla.offline.segment import BatchAt
 
 ROW_BYTES: Final = 34
 _CONTROL_KEY: Final = struct.Struct(">hh")
-_ABORT: Final = 0
+ABORT: Final = 0
 
 
 def check_transaction_index(
@@ -73,8 +73,8 @@ def _aborted(positions: Mapping[int, BatchAt]) -> tuple[dict[int, int], set[int]
         if not batch.control:
             if batch.transactional:
                 begun.add(batch.producer_id)
-        elif (marker := _marker_type(batch)) is not None:
-            if marker == _ABORT:
+        elif (marker := marker_type(batch)) is not None:
+            if marker == ABORT:
                 ended[batch.last_offset] = batch.producer_id
                 if batch.producer_id in begun:
                     certain.add(batch.last_offset)
@@ -82,7 +82,7 @@ def _aborted(positions: Mapping[int, BatchAt]) -> tuple[dict[int, int], set[int]
     return ended, certain
 
 
-def _marker_type(batch: RecordBatch) -> int | None:
+def marker_type(batch: RecordBatch) -> int | None:
     """Return 0 for abort, 1 for commit, or None if there is no marker or compaction has removed it."""
     for record in batch.records:
         key = record[2]

@@ -8,7 +8,8 @@ import os
 import struct
 import time
 import warnings
-from collections.abc import Collection, Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from datetime import datetime
 from functools import partial
 from pathlib import Path
@@ -16,11 +17,12 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from ottla._columns.records import BATCH_RECORDS, load_pyarrow, record_batch
 from ottla._common.topic_partition import TopicPartition
-from ottla._native import FetchedRecords, RecordedLog, RecordSlice
+from ottla._native import FetchedRecords, RecordedLog, RecordSlice, decode_batches
 from ottla.client import EARLIEST, LATEST
 from ottla.client._consumer.decoding import OnDecodeError
 from ottla.errors import ErrorCode, KafkaError
 from ottla.offline.index_files import (
+    MalformedFile,
     read_checkpoint,
     read_offset_index,
     read_producer_snapshot,
@@ -30,6 +32,7 @@ from ottla.offline.index_files import (
 from ottla.offline.journal import UNREPLAYED, has_unreplayed_journal
 from ottla.offline.manifest import read_manifest
 from ottla.offline.segment import OVERHEAD_BYTES, base_offset_of
+from ottla.offline.transaction_index import ABORT, marker_type
 from ottla.sql.scan_range import Bound, TimeRange, offset_of
 
 if TYPE_CHECKING:
@@ -39,13 +42,14 @@ if TYPE_CHECKING:
 META_PROPERTIES: Final = "meta.properties"
 READ_BYTES: Final = 8 * 1024 * 1024
 _HEADER: Final = struct.Struct(">qi4xb4xhi8xqq")
-"""The fields of `_Header`."""
+"""The fields of `_Header` after its position."""
 _TRANSACTIONAL: Final = 0x10
 _CONTROL: Final = 0x20
 _NO_END: Final = 2**63 - 1
 
 
 class _Header(NamedTuple):
+    position: int
     base_offset: int
     length: int
     magic: int
@@ -57,6 +61,12 @@ class _Header(NamedTuple):
     @property
     def end_offset(self) -> int:
         return self.base_offset + self.last_offset_delta + 1
+
+
+class _Aborted(NamedTuple):
+    producer_id: int
+    first_offset: int
+    marker_offset: int
 
 
 class _CorruptRange(NamedTuple):
@@ -251,22 +261,26 @@ class Scan:
 
     def _from_directory(self, at: TopicPartition, directory: Path, log: RecordedLog | None) -> Iterator[RecordSlice]:
         from_offset, to_offset = self._file_offsets(at, directory)
+        indexed: dict[int, _Aborted] = {}
         if self._read_committed:
             to_offset = min(to_offset, _last_stable_offset(directory))
+            indexed = _indexed_aborts(directory)
         synced_bytes = {} if log is None else {base: size_bytes for base, size_bytes, _ in log.segments}
-        for base, path in _segments(directory, from_offset, self._times.from_ms):
+        segments = _segments(directory, from_offset, self._times.from_ms)
+        for number, (base, path) in enumerate(segments):
             offsets = range(max(base, from_offset), to_offset)
             if not offsets:
                 return
-            yield from self._from_segment(at, path, offsets, synced_bytes.get(base, 0))
+            aborts = dict(indexed)
+            if self._read_committed:
+                aborts.update(_unindexed_aborts(segments[number:], offsets, indexed))
+            yield from self._from_segment(at, path, offsets, synced_bytes.get(base, 0), aborts.values())
 
-    def _from_segment(self, at: TopicPartition, path: Path, offsets: range, synced_bytes: int) -> Iterator[RecordSlice]:
+    def _from_segment(
+        self, at: TopicPartition, path: Path, offsets: range, synced_bytes: int, aborts: Collection[_Aborted]
+    ) -> Iterator[RecordSlice]:
         """Yield a segment's records within `offsets`. Raise `KafkaError` for a corrupt batch."""
         offset = offsets.start
-        indexed = []
-        if self._read_committed:
-            for index in sorted(path.parent.glob("*.txnindex")):
-                indexed += read_transaction_index(index)
         position = _position(path, offset)
         with path.open("rb") as file:
             while data := os.pread(file.fileno(), READ_BYTES, position):
@@ -278,7 +292,7 @@ class Scan:
                         text = f"{at}: the batch at offset {offset} is corrupt: {path.name} has none at byte {position}"
                         raise KafkaError(ErrorCode.CORRUPT_MESSAGE, text)
                     return  # the last batch is still being written, or was torn by a crash
-                aborted = [(row.producer_id, row.first_offset) for row in indexed if row.last_offset >= offset]
+                aborted = [(row.producer_id, row.first_offset) for row in aborts if row.marker_offset >= offset]
                 fetched = FetchedRecords(*at, data[:size_bytes], offset, sorted(aborted, key=lambda row: row[1]))
                 while not fetched.is_empty:
                     chosen, rest = fetched.take_slice(BATCH_RECORDS).split(offset=offsets.stop)
@@ -378,7 +392,7 @@ def _headers(path: Path, offset: int) -> Iterator[_Header]:
     with path.open("rb") as file:
         size_bytes = os.fstat(file.fileno()).st_size
         while len(data := os.pread(file.fileno(), _HEADER.size, position)) == _HEADER.size:
-            header = _Header(*_HEADER.unpack(data))
+            header = _Header(position, *_HEADER.unpack(data))
             if header.length <= 0 or position + OVERHEAD_BYTES + header.length > size_bytes:
                 return
             yield header
@@ -395,7 +409,9 @@ def _log_start_offset(at: TopicPartition, directory: Path) -> int:
 def _last_stable_offset(directory: Path) -> int:
     """Return the first offset of the earliest open transaction, from the last snapshot and later batch headers."""
     end_offset, begun = 0, {}
-    if snapshot := max(directory.glob("*.snapshot"), default=None):
+    snapshot = max(directory.glob("*.snapshot"), default=None)
+    # After a power failure, a snapshot may be torn, or count a marker that is only in the journal.
+    if snapshot is not None and not has_unreplayed_journal(directory.parent):
         end_offset = int(snapshot.stem)
         begun = {
             p.producer_id: p.current_txn_first_offset
@@ -412,6 +428,54 @@ def _last_stable_offset(directory: Path) -> int:
             elif header.attributes & _TRANSACTIONAL:
                 begun.setdefault(header.producer_id, header.base_offset)
     return min(begun.values(), default=_NO_END)
+
+
+def _indexed_aborts(directory: Path) -> dict[int, _Aborted]:
+    """Return the aborted transactions of the readable transaction indexes, by the offset of their marker."""
+    found = {}
+    for index in directory.glob("*.txnindex"):
+        with suppress(MalformedFile):
+            for row in read_transaction_index(index):
+                if row.first_offset < row.last_offset:  # a power failure can leave rows of zeros
+                    found[row.last_offset] = _Aborted(row.producer_id, row.first_offset, row.last_offset)
+    return found
+
+
+def _unindexed_aborts(
+    segments: Sequence[tuple[int, Path]], offsets: range, indexed: Collection[int]
+) -> dict[int, _Aborted]:
+    """Like `_indexed_aborts`, but from the markers that are not `indexed`, for `offsets` of the first segment.
+
+    An index is written after its markers and is not synced with them, so it can lack any row.
+    """
+    found: dict[int, _Aborted] = {}
+    begun: dict[int, int] = {}
+    for number, (_, path) in enumerate(segments):
+        for header in _headers(path, offsets.start):
+            is_wanted = number == 0 and header.base_offset < offsets.stop
+            if not is_wanted and not begun:
+                return found
+            if header.magic != 2 or header.end_offset <= offsets.start:
+                continue
+            if header.attributes & _CONTROL:
+                first_offset = begun.pop(header.producer_id, None)
+                if first_offset is not None and header.base_offset not in indexed and _is_abort(path, header):
+                    found[header.base_offset] = _Aborted(header.producer_id, first_offset, header.base_offset)
+            elif header.attributes & _TRANSACTIONAL and is_wanted:
+                begun.setdefault(header.producer_id, header.base_offset)
+    return found
+
+
+def _is_abort(path: Path, header: _Header) -> bool:
+    """Return whether a control batch is an abort marker. Raise `KafkaError` if it is corrupt."""
+    with path.open("rb", buffering=0) as file:
+        data = os.pread(file.fileno(), OVERHEAD_BYTES + header.length, header.position)
+    try:
+        (batch,) = decode_batches(data)
+    except ValueError as error:
+        text = f"{path.name}: the transaction marker at offset {header.base_offset} is corrupt: {error}"
+        raise KafkaError(ErrorCode.CORRUPT_MESSAGE, text) from error
+    return marker_type(batch) == ABORT
 
 
 def _position(path: Path, offset: int) -> int:

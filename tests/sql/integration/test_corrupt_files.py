@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import shutil
 from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -26,6 +27,14 @@ def stopped(tmp_path_factory: pytest.TempPathFactory) -> Path:
         broker.create_topic("t", partitions=2, configs={"internal.segment.bytes": "1000"})
         for value in VALUES:
             producer.send_and_wait("t", value, partition=1)
+        broker.create_topic("ledger", partitions=1, configs={"internal.segment.bytes": "1000"})
+        with Producer(broker.bootstrap_servers, transactional_id="ledger") as writer:
+            for number, value in enumerate(VALUES[:5]):
+                with suppress(InterruptedError), writer.transaction():
+                    writer.send_and_wait("ledger", value)
+                    writer.send_and_wait("ledger", value)
+                    if number % 2:
+                        raise InterruptedError
     return data_dir
 
 
@@ -97,3 +106,15 @@ def test_a_torn_tail_is_no_loss_in_a_directory_without_a_manifest(files: Path) -
         path.unlink()
     shorten(segment(files, 6), 99)
     assert values(files / "t") == VALUES[:7]
+
+
+@pytest.mark.parametrize("content", [b"", bytes(34), bytes(5)], ids=["empty", "zeros", "torn"])
+def test_aborted_records_are_skipped_without_their_transaction_index(files: Path, content: bytes) -> None:
+    indexes = list(files.glob("ledger-0/*.txnindex"))
+    assert indexes
+    for path in indexes:
+        path.write_bytes(content)
+    committed = [(offset, VALUES[offset // 3]) for offset in (0, 1, 6, 7, 12, 13)]
+    for first in range(14):
+        wanted = [value for offset, value in committed if first <= offset < first + 4]
+        assert values(files / "ledger", from_=first, to=first + 4) == wanted
