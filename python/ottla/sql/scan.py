@@ -213,11 +213,16 @@ class Scan:
             for at in sorted(left):
                 consumer.assign([at])
                 consumer.seek(at, first[at])
-                moved_s = time.monotonic()
+                moved_s, earlier_error = time.monotonic(), consumer.current_error
                 while (position := consumer.position(at) or 0) < last[at]:
+                    # The consumer fetches ahead. An error is that of the position only if no record follows it here.
+                    error = consumer.current_error
                     yield consumer.poll_raw(50, max_records=BATCH_RECORDS).split(offset=last[at])[0]
                     if consumer.position(at) != position:
                         moved_s = time.monotonic()
+                    elif error is not None and error is not earlier_error and error.code is ErrorCode.CORRUPT_MESSAGE:
+                        text = f"{at}: offset {position} is corrupt: `ottla why topic {topic}` names all such offsets"
+                        raise KafkaError(error.code, text)
                     elif time.monotonic() - moved_s > settings.get("request_timeout_ms", 30_000) / 1000:
                         text = f"{at}: no broker returned offset {position}: `ottla why topic {topic}` shows the cause"
                         raise KafkaError(ErrorCode.REQUEST_TIMED_OUT, text)

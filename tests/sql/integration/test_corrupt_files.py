@@ -15,6 +15,8 @@ import ottla
 from ottla.client.sync import Producer
 from ottla.errors import ErrorCode, KafkaError
 from ottla.offline.segment import walk
+from tests.kit.commands import Ottla
+from tests.kit.commands import ottla as command  # noqa: F401
 
 VALUES = [b"%03d" % n + b"z" * 200 for n in range(8)]
 """Segments of three records, and a last one of two."""
@@ -118,3 +120,12 @@ def test_aborted_records_are_skipped_without_their_transaction_index(files: Path
     for first in range(14):
         wanted = [value for offset, value in committed if first <= offset < first + 4]
         assert values(files / "ledger", from_=first, to=first + 4) == wanted
+
+
+def test_a_query_of_brokers_reports_a_corrupt_offset_without_waiting(files: Path, command: Ottla) -> None:  # noqa: F811
+    shorten(segment(files, 3), 0)
+    with ottla.embedded(files) as broker:
+        ran = command("sql", "-b", broker.bootstrap_servers, "select count(value) from t")
+        assert values("t", servers=broker.bootstrap_servers, to=4) == VALUES[:4]
+    assert ran.status == 1
+    assert "t-1: offset 4 is corrupt" in ran.err
