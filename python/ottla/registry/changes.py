@@ -279,6 +279,12 @@ def _with_id(state: Subjects, record: SchemaRecord) -> SchemaRecord:
     return replace(record, id=state.highest_id(context) + 1)
 
 
+def skip_ids(state: Subjects, count: int) -> Records:
+    """Return the records that reserve the next `count` ids of every context, also of one that is not known."""
+    contexts = sorted({*state.max_ids, *state.issued_ids, ""})
+    return [encode_issued_ids(state.highest_id(context) + count, context) for context in contexts]
+
+
 def _may_write(state: Subjects, subject: str | None) -> None:
     if state.mode(subject).startswith("READONLY"):
         raise not_permitted(f"{f'Subject {subject}' if subject else 'The registry'} is in read-only mode")

@@ -17,11 +17,13 @@ from typing import Any, Final
 import msgspec
 import trio
 
-from ottla.client import Admin, Consumer, NewTopic, Producer, TopicPartition
+from ottla._common.issued_ids import encode_issued_ids
+from ottla._common.lost_offsets import ACCEPT_LOST_OFFSETS, accepted_offsets
+from ottla.client import Admin, ConfigsClient, Consumer, NewTopic, Producer, ResourceType, TopicPartition
 from ottla.client.lowlevel import SyncWatch, ensure_state_topic
 from ottla.errors import ErrorCode, FencedError, KafkaError
 from ottla.registry.bounded import run_bounded
-from ottla.registry.changes import Change, Records
+from ottla.registry.changes import Change, Records, skip_ids
 from ottla.registry.errors import RegistryError
 from ottla.registry.records import NOOP, encode_key
 from ottla.registry.subjects import Defaults, Subjects
@@ -33,6 +35,8 @@ POLL_TIMEOUT_MS: Final = 1000
 USER: Final = "the schema registry"
 WRITER_KEY: Final = encode_key(NOOP, "ottla.writer")
 """The key of a writer's announcement. Other registries ignore records of this type."""
+RESERVATION_KEY: Final = encode_issued_ids(0)[0]
+"""The key of the record that reserves ids in all contexts."""
 
 
 class Writer(msgspec.Struct, frozen=True, kw_only=True):
@@ -69,6 +73,8 @@ class SchemasTopic:
         self._lock = trio.Lock()
         self._applied = trio.Event()
         self._next_offset = 0
+        self._reserved_offset = 0
+        """The offset of the latest reservation for all contexts. It covers the ids of all records before it."""
         self._loss: str | None = None
         """The reason for rejecting all changes, once the topic has been replaced."""
         self._producer: Producer | None = None
@@ -100,6 +106,7 @@ class SchemasTopic:
                 # Nothing is lost. `ottla migrate` replaces an unused topic with the copy of another cluster's.
                 log.info("the unused topic %s was %s, and is read again", self._topic, event)
                 self.writer, self._producer, self._next_offset = None, None, 0
+                self._reserved_offset = 0
                 self._release.set()
 
     async def _consume(self) -> str:
@@ -121,6 +128,8 @@ class SchemasTopic:
             for record in records:
                 self._replay(record.key, record.value)
                 self._next_offset = record.offset + 1
+                if record.key == RESERVATION_KEY:
+                    self._reserved_offset = record.offset
             self._applied.set()
             self._applied = trio.Event()
             if (consumer.position(self._partition) or 0) >= end:
@@ -177,7 +186,35 @@ class SchemasTopic:
             self._release = trio.Event()
             self._producer = await self._nursery.start(self._hold_producer, self._release)
             await self._write([(WRITER_KEY, msgspec.json.encode(self.own))])
+            await self._skip_lost_ids()
             log.info("this registry is now the writer of %s", self._topic)
+
+    async def _skip_lost_ids(self) -> None:
+        """Reserve one id for each offset whose loss was accepted since the last reservation, or stop being the writer.
+
+        Lost offsets before the record with the highest id count too. That record may be a later copy, such as a soft
+        deletion, whose original was compacted away.
+        """
+        with self._resigning_on_error(), self._errors("Reading the settings of"):
+            accepted = await self._accepted_losses()
+        count = sum(
+            len(range(max(lost.start, self._reserved_offset), min(lost.stop, self._next_offset))) for lost in accepted
+        )
+        if count:
+            await self._write(skip_ids(self.subjects, count))
+            text = "%s has lost up to %d records (%s). As many ids are skipped, because those records may have had them"
+            log.warning(text, self._topic, count, ACCEPT_LOST_OFFSETS)
+
+    async def _accepted_losses(self) -> list[range]:
+        configs = ConfigsClient(self._consumer.network)
+        try:
+            entries = await configs.describe(ResourceType.TOPIC, self._topic, keys=ACCEPT_LOST_OFFSETS)
+        except KafkaError as error:
+            if error.retriable:
+                raise
+            log.info("%s of %s is not checked: %s", ACCEPT_LOST_OFFSETS, self._topic, error)
+            return []
+        return accepted_offsets({entry.name: entry.value or "" for entry in entries}, self._partition.partition)
 
     async def _hold_producer(self, release: trio.Event, *, task_status: trio.TaskStatus[Producer]) -> None:
         producer: Producer = Producer(
@@ -216,19 +253,23 @@ class SchemasTopic:
         """Write the records and wait until they have been replayed."""
         producer, first_offset = self._producer, self._next_offset
         assert producer is not None
+        with self._resigning_on_error(), self._errors("Writing to"):
+            await self._syncs.check([self._topic])
+            await producer.begin_transaction()
+            deliveries = [await producer.send(self._topic, value, key=key, partition=0) for key, value in records]
+            offsets = [(await delivery.wait()).offset for delivery in deliveries]
+            await producer.commit_transaction()
+            # An offset below the position is one of another topic with this name, which `run` will notice.
+            while self._next_offset <= offsets[-1] or offsets[0] < first_offset:
+                self._check_topic()
+                await self._applied.wait()
+
+    @contextlib.contextmanager
+    def _resigning_on_error(self) -> Iterator[None]:
         try:
-            with self._errors("Writing to"):
-                await self._syncs.check([self._topic])
-                await producer.begin_transaction()
-                deliveries = [await producer.send(self._topic, value, key=key, partition=0) for key, value in records]
-                offsets = [(await delivery.wait()).offset for delivery in deliveries]
-                await producer.commit_transaction()
-                # An offset below the position is one of another topic with this name, which `run` will notice.
-                while self._next_offset <= offsets[-1] or offsets[0] < first_offset:
-                    self._check_topic()
-                    await self._applied.wait()
+            yield
         except BaseException:
-            # The outcome may be unknown. The transaction is completed or aborted when the next writer starts.
+            # A write's outcome may be unknown. Its transaction is completed or aborted when the next writer starts.
             self._producer = None
             self._release.set()
             raise

@@ -6,6 +6,7 @@ import re
 from collections.abc import Mapping
 from typing import Any, Final
 
+from ottla._common.lost_offsets import ACCEPT_LOST_OFFSETS
 from ottla._common.queues import DELAY_TARGET, QUEUE_GROUP, QUEUE_MAX_BYTES
 from ottla._config.definition import (
     ANYTHING,
@@ -28,7 +29,7 @@ from ottla._config.definition import (
     unique_list,
 )
 from ottla._config.reader import read
-from ottla.broker.config.lost_offsets import ACCEPT_LOST_OFFSETS, LOST_OFFSETS
+from ottla.broker.config.lost_offsets import LOST_OFFSETS
 
 _THROTTLED = re.compile(r"[0-9]+:[0-9]+\Z")
 _HOUR_MS: Final = 3_600_000

@@ -10,6 +10,7 @@ from typing import Any, Final
 
 import trio
 
+from ottla._common.lost_offsets import accepted_offsets
 from ottla._common.storage_conditions import ConditionKind
 from ottla._native import DataPlane, Partition, RemoteLog
 from ottla._protocol.messages.describe_log_dirs import StorageCondition
@@ -17,7 +18,6 @@ from ottla._protocol.messages.read_replica import ReadReplicaRequest, ReplicaLog
 from ottla._protocol.versions import ApiKey
 from ottla.broker.clock import now_ms, wall_ms
 from ottla.broker.config import ResourceType
-from ottla.broker.config.lost_offsets import accepted_offsets
 from ottla.broker.metadata.runtime import MetadataPublisher, Published
 from ottla.broker.observability.event_log import EventLog
 from ottla.broker.repair.api import READ_BYTES_MAX, describe

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from ottla.broker.config.lost_offsets import ACCEPT_LOST_OFFSETS
+from ottla._common.lost_offsets import ACCEPT_LOST_OFFSETS
 from ottla.broker.observability.event_log import EventLog
 
 if TYPE_CHECKING:
