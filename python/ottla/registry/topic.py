@@ -37,6 +37,7 @@ WRITER_KEY: Final = encode_key(NOOP, "ottla.writer")
 """The key of a writer's announcement. Other registries ignore records of this type."""
 RESERVATION_KEY: Final = encode_issued_ids(0)[0]
 """The key of the record that reserves ids in all contexts."""
+_UNREADABLE: Final = (ErrorCode.CORRUPT_MESSAGE, ErrorCode.KAFKA_STORAGE_ERROR)
 
 
 class Writer(msgspec.Struct, frozen=True, kw_only=True):
@@ -118,13 +119,20 @@ class SchemasTopic:
         self._syncs = SyncWatch(consumer.network, USER)
         await self._syncs.check([self._topic])
         self.own = msgspec.structs.replace(self.own, cluster_id=consumer.network.view.cluster_id)
+        reported_offset = None
         while True:
+            # The consumer fetches ahead. An error is that of the position only if no record follows it here.
+            error = consumer.current_error
             records = await consumer.poll(timeout_ms=POLL_TIMEOUT_MS if self.ready.is_set() else 10)
             if topic_id is not None and consumer.network.view.topic_id(self._topic) not in (None, topic_id):
                 return "deleted and created again"
             position = records[0].offset if records else consumer.position(self._partition)
             if position is not None and position < self._next_offset:
                 return "truncated or restored"
+            if not records and error is not None and error.code in _UNREADABLE and position != reported_offset:
+                reported_offset = position
+                text = "the registry waits, because offset %s cannot be read (%s): `ottla why topic %s` shows the cause"
+                log.error(text, position, error, self._topic)
             for record in records:
                 self._replay(record.key, record.value)
                 self._next_offset = record.offset + 1
