@@ -47,6 +47,18 @@ def test_a_corrupt_replica_is_not_blamed_on_its_network() -> None:
     assert "The replica on broker 2 has damaged records." in [found.why for found in of_cluster(snapshot, NOW_MS)]
 
 
+@pytest.mark.parametrize(
+    ("replicas", "advice"), [((2,), "Put the segment back"), ((2, 1), "Start any stopped replica")]
+)
+def test_the_remedy_names_other_replicas_only_if_there_are_any(replicas: tuple[int, ...], advice: str) -> None:
+    snapshot = ClusterSnapshot("host:1", storage={2: [condition(ConditionKind.CORRUPT)]})
+    snapshot.topics["orders"] = TopicState(
+        TopicView("orders", None, False, {0: PartitionView(2, 0, replicas, (2,), ())})
+    )
+    (found,) = of_topic(snapshot, "orders", NOW_MS)
+    assert found.remedy.startswith(advice)
+
+
 def test_the_scrub_is_shown_with_its_progress() -> None:
     scrub = ScrubProgress(verified_bytes=1 << 20, total_bytes=4 << 20, passes=1, last_pass_ms=NOW_MS - 5000)
     (found,) = of_scrubs(ClusterSnapshot("host:1", scrubs={1: scrub}), NOW_MS)

@@ -26,6 +26,8 @@ class _Group:
     conditions: Sequence[StorageCondition]
     now_ms: int
     servers: str
+    has_other_replicas: bool
+    """False if each of the partitions is known to have only this replica."""
 
     @property
     def places(self) -> str:
@@ -61,9 +63,12 @@ def _place(condition: StorageCondition) -> str:
 
 def _corrupt(group: _Group) -> Finding:
     what = f"Broker {group.broker_id} has damaged records without an intact copy: {group.places}"
+    if group.has_other_replicas:
+        start = "Start any stopped replica: the repair then continues by itself. Otherwise put"
+    else:
+        start = "Put"
     remedy = (
-        "Start any stopped replica: the repair then continues by itself. Otherwise put the segment back from a backup"
-        " while the broker is stopped. If the records are lost for good,"
+        f"{start} the segment back from a backup while the broker is stopped. If the records are lost for good,"
         " this lets consumers skip those of the first line:"
     )
     first = group.conditions[0]
@@ -163,7 +168,14 @@ def of_storage(
         chosen = _chosen(conditions, topic, index)
         for kind, describe in _FINDINGS.items():
             if of_kind := [each for each in chosen if each.kind == kind]:
-                yield describe(_Group(broker_id, of_kind, now_ms, snapshot.servers))
+                has_other_replicas = not all(_has_one_replica(snapshot, each) for each in of_kind)
+                yield describe(_Group(broker_id, of_kind, now_ms, snapshot.servers, has_other_replicas))
+
+
+def _has_one_replica(snapshot: ClusterSnapshot, condition: StorageCondition) -> bool:
+    topic = snapshot.topics.get(condition.topic)
+    view = None if topic is None else topic.view.partitions.get(condition.partition_index)
+    return view is not None and len(view.replicas) == 1
 
 
 def corrupt_replicas(snapshot: ClusterSnapshot) -> set[tuple[TopicPartition, int]]:
