@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from ottla._common.topics import SYNC_ENABLE
+from ottla._common.topics import SYNC_ENABLE, SYNC_REQUIRED_BY
 from ottla.broker.config import BrokerConfig
 from ottla.broker.config.mirror import BASE_EPOCH, PROMOTED_EPOCH, SOURCE_CLUSTER
-from ottla.broker.config.sync import SKIP_SYNCS, SYNC_TRANSACTIONS, native_sync_settings
+from ottla.broker.config.sync import SKIP_SYNCS, SYNC_TRANSACTIONS, native_sync_settings, sync_required_by
 from ottla.testing.syncs import without_syncs
 
 ON, OFF = {SYNC_ENABLE: "true"}, {SYNC_ENABLE: "false"}
@@ -45,3 +45,15 @@ def test_a_dynamic_default_overrides_the_static_one() -> None:
 def test_a_test_broker_skips_syncs_unless_its_settings_decide() -> None:
     assert without_syncs({}) == {SKIP_SYNCS: "true"}
     assert without_syncs(ON) == ON
+
+
+@pytest.mark.parametrize(
+    ("value", "shown"),
+    [
+        pytest.param("the connector orders", "the connector orders", id="ordinary"),
+        pytest.param("me.\nRun this", "me.\\nRun this", id="line break"),
+        pytest.param("\n" * 30_000, "\\n" * 150, id="long"),
+    ],
+)
+def test_what_relies_on_syncs_is_named_in_one_short_line(value: str, shown: str) -> None:
+    assert sync_required_by("orders", {SYNC_REQUIRED_BY: value}) == shown

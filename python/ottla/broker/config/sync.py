@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final
 
+from ottla._common.terminal import printable
 from ottla._common.topics import SHARE_GROUP_STATE, SYNC_ENABLE, SYNC_REQUIRED_BY, TRANSACTION_STATE, is_service_topic
 from ottla.broker.config.bucket import is_diskless
 from ottla.broker.config.effective import BrokerConfig, topic_setting
@@ -16,6 +17,8 @@ SKIP_SYNCS: Final = "ottla.unsafe.skip.syncs"
 """The key with which a test broker treats every topic as unsynced, whatever the topic's configuration says."""
 SYNC_TRANSACTIONS: Final = "ottla.sync.transactions"
 """Not a setting: it makes the data plane sync transactional batches and markers, also in an unsynced topic."""
+USER_CHARACTERS_MAX: Final = 300
+"""The most of `ottla.sync.required.by` that a warning shows, or that a Metadata request can store with a topic."""
 
 
 def is_synced(overrides: Mapping[str, str], config: BrokerConfig) -> bool:
@@ -43,7 +46,10 @@ def sync_required_by(topic: str, overrides: Mapping[str, str]) -> str:
         return "the transaction coordinator"
     if topic == SHARE_GROUP_STATE:
         return "the share coordinator"
-    return overrides.get(SYNC_REQUIRED_BY) or ("the schema registry or Connect" if is_service_topic(topic) else "")
+    if user := overrides.get(SYNC_REQUIRED_BY):
+        # The topic's creator chose this text, and a line break in it could pass for advice of `ottla why`.
+        return printable(user[:USER_CHARACTERS_MAX])[:USER_CHARACTERS_MAX]
+    return "the schema registry or Connect" if is_service_topic(topic) else ""
 
 
 def native_sync_settings(

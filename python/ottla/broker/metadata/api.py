@@ -27,6 +27,7 @@ from ottla._protocol.messages.metadata import (
     MetadataResponsePartition,
     MetadataResponseTopic,
 )
+from ottla.broker.config.sync import USER_CHARACTERS_MAX
 from ottla.broker.metadata.channel import ControllerChannel
 from ottla.broker.metadata.core.image import PartitionRegistration, TopicImage
 from ottla.broker.metadata.endpoints import BrokerEndpoints
@@ -39,8 +40,6 @@ from ottla.errors import ErrorCode, KafkaError
 
 log = EventLog("metadata")
 
-USER_CHARACTERS_MAX: Final = 300
-"""Bounds the text that one request can have stored with each topic that it creates."""
 NO_OPERATIONS: Final = -(2**31)
 """The client did not request authorized operations."""
 TOPIC_OPERATIONS: Final = sum(1 << bit for bit in (3, 4, 5, 6, 7, 8, 10, 11))
