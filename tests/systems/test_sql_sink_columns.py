@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterator
-from datetime import date
+from datetime import UTC, date, datetime, time
 from decimal import Decimal
 from typing import Any
 
@@ -17,6 +17,7 @@ from ottla.connect.api import DATE, FLOAT64, INT64, struct
 from ottla.connect.connectors.sql_sink import comparison
 from ottla.connect.connectors.sql_sink.rows import write_of
 from ottla.connect.convert.typed import connect_form, to_schema
+from tests.kit.sinks import avro_schema
 from tests.systems.databases import PostgreSql
 from tests.systems.servers import MariaDb, MySql
 from tests.systems.test_sql_sink import put, records, sink
@@ -167,3 +168,54 @@ def test_a_large_json_integer_keeps_its_digits_in_a_field_of_doubles(server: Any
     values = [convert({"x": number}) for number in (1e23, 2**60, -(2**63))]
     assert write(server, *values, first=1, schema=schema) == []
     assert rows(server) == [{"x": number} for number in (1, 10**23, 2**60, -(2**63))]
+
+
+def logical(base: str, name: str, **more: Any) -> dict[str, Any]:
+    return {"type": base, "logicalType": name, **more}
+
+
+def write_versions(server: Any, *versions: tuple[Any, Any]) -> None:
+    """Write the field `x` with each Avro type and value."""
+    for offset, (kind, value) in enumerate(versions):
+        assert write(server, {"x": value}, first=offset, schema=avro_schema(x=kind)) == []
+
+
+TIMESTAMP = logical("long", "timestamp-millis"), datetime(2021, 1, 1, tzinfo=UTC)
+DAY = logical("int", "date"), date(2021, 1, 1)
+CLOCK = logical("int", "time-millis"), time(1, 2, 3)
+PRICE = logical("bytes", "decimal", precision=9, scale=2), Decimal("3.50")
+
+
+@pytest.mark.parametrize(
+    ("before", "after", "expected"),
+    [
+        pytest.param(("long", 7), TIMESTAMP, "2021-01-01T00:00:00Z", id="long-timestamp"),
+        pytest.param(("int", 7), DAY, "2021-01-01", id="int-date"),
+        pytest.param(("int", 7), CLOCK, "01:02:03", id="int-time"),
+        pytest.param(("bytes", b"a"), PRICE, 3.5, id="bytes-decimal"),
+        pytest.param(TIMESTAMP, ("long", 7), 7, id="timestamp-long"),
+        pytest.param(DAY, ("double", 0.5), 0.5, id="date-double"),
+        pytest.param(CLOCK, DAY, "2021-01-01", id="time-date"),
+        pytest.param(PRICE, ("bytes", b"a"), "YQ==", id="decimal-bytes"),
+    ],
+)
+def test_a_changed_logical_type_goes_to_the_companion_column(
+    server: Any, before: Any, after: Any, expected: Any
+) -> None:
+    write_versions(server, before, after)
+    assert companions(server) == [None, expected]
+
+
+@pytest.mark.parametrize(
+    ("before", "after"),
+    [
+        pytest.param(("int", 7), ("boolean", True), id="int-boolean"),
+        pytest.param(("boolean", True), ("int", 7), id="boolean-int"),
+        pytest.param((logical("string", "uuid"), "0" * 32), ("string", "text"), id="uuid-string"),
+        pytest.param(({"type": "array", "items": "int"}, [1]), ("int", 7), id="repeated-singular"),
+    ],
+)
+def test_a_type_that_the_database_does_not_convert_is_kept(server: Any, before: Any, after: Any) -> None:
+    write_versions(server, before, after)
+    (cell,) = rows(server)[1].values()
+    assert cell in (after[1], json.dumps(after[1]))

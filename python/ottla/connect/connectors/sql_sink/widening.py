@@ -42,8 +42,18 @@ _ANNOTATED: Final[dict[str, Kind]] = {
     "zoned": "timestamp",
 }
 """The columns for text that a JSON Schema annotates, and the types of such text."""
+_MOMENTS: Final = ("date", "timestamp", "zoned")
+_ACCEPTED: Final = {
+    **dict.fromkeys(("blob", "bytes"), ("bits", "bytes", "uuid")),
+    **dict.fromkeys(_MOMENTS, _MOMENTS),
+    "boolean": ("bits", "boolean"),
+    "time": ("time",),
+    "uuid": ("uuid",),
+}
+"""The kinds of cells with a schema that a column takes, apart from text."""
 _WIDER: Final = (("float", "double"), ("date", "timestamp"), ("date", "zoned"), ("bytes", "string"))
 _MYSQL_DIGITS_MAX: Final = 65
+_UUID_TEXT: Final = re.compile(r"\{?[0-9A-Fa-f]{4}(-?[0-9A-Fa-f]{4}){7}\}?")
 _NUMBER_TEXT: Final = re.compile(r"-?(0|[1-9][0-9]{0,999})(\.[0-9]+)?")
 
 
@@ -81,7 +91,8 @@ def stored_form(column: ColumnType, cell: Cell) -> Cell | None:
     if cell.value is None or not column.kind:
         return cell
     if column.kind == "json":
-        return cell if cell.kind in ("json", "untyped") or _is_declared(cell) else Cell("json", json_of(cell))
+        is_json = cell.kind in ("json", "untyped") or (cell.kind == "string" and _is_declared(cell))
+        return cell if is_json else Cell("json", json_of(cell))
     if column.kind in ("string", "text"):
         return cell if _is_declared(cell) or isinstance(cell.value, str) else Cell("string", json_of(cell))
     cell = _parsed(cell)
@@ -90,7 +101,7 @@ def stored_form(column: ColumnType, cell: Cell) -> Cell | None:
     if column.kind in _NUMBERS:
         return _as_number(column, cell)
     if column.kind == "boolean":
-        return cell if cell.kind == "boolean" or _is_declared(cell) else None
+        return cell if cell.kind == "boolean" or (_is_declared(cell) and _is_accepted(column, cell)) else None
     if column.kind in _ANNOTATED:
         return _as_annotated(column, cell)
     return cell
@@ -137,18 +148,26 @@ def _is_declared(cell: Cell) -> bool:
     return cell.has_schema and not cell.is_widened and cell.kind != "untyped"
 
 
+def _is_accepted(column: ColumnType, cell: Cell) -> bool:
+    """Return whether a column can take a cell with a schema. A version of that may add or remove a logical type."""
+    if cell.kind == "string":
+        return column.kind != "uuid" or _UUID_TEXT.fullmatch(cell.value) is not None
+    return cell.kind in _ACCEPTED[column.kind]
+
+
 def _parsed(cell: Cell) -> Cell:
     return cell_of(parse_json_text(cell.value))._replace(is_widened=cell.is_widened) if cell.kind == "untyped" else cell
 
 
 def _as_number(column: ColumnType, cell: Cell) -> Cell | None:
     if cell.kind == "boolean":
-        return cell if column.kind == "int8" or _is_declared(cell) else None  # MySQL's BOOLEAN is a TINYINT
+        is_held = column.kind == "int8" or _is_declared(cell)  # MySQL's BOOLEAN is a TINYINT
+        return Cell("int8", int(cell.value)) if is_held else None
     if cell.kind == "string":  # JSON often has decimals as text
         is_number = _NUMBER_TEXT.fullmatch(cell.value) and _holds_number(column, Decimal(cell.value), cell)
         return cell if is_number else None
     if cell.kind not in _NUMBERS:
-        return cell
+        return cell if cell.kind == "bits" else None
     if type(cell.value) is int and column.kind in _INTEGER_BITS:
         return cell if cell.value in _integer_range(column) else None
     if not (number := Decimal(str(cell.value))).is_finite():
@@ -198,6 +217,8 @@ def _as_annotated(column: ColumnType, cell: Cell) -> Cell | None:
     if not cell.has_schema:
         # A column of this type for text without a schema is the user's choice, so the database parses that text.
         return cell if cell.kind in ("string", "bytes") else None
+    if not _is_accepted(column, cell):
+        return None
     if column.kind == "date" and cell.kind in ("timestamp", "zoned"):
         return cell if cell.value == cell.value.replace(hour=0, minute=0, second=0, microsecond=0) else None
     return cell
