@@ -219,3 +219,15 @@ def test_a_type_that_the_database_does_not_convert_is_kept(server: Any, before: 
     write_versions(server, before, after)
     (cell,) = rows(server)[1].values()
     assert cell in (after[1], json.dumps(after[1]))
+
+
+@pytest.mark.parametrize("data", [b"\xff", b"\0"], ids=["not-utf-8", "nul"])
+def test_a_column_with_bytes_that_are_no_text_takes_text_as_utf_8(server: Any, data: bytes) -> None:
+    write_versions(server, ("bytes", data), ("string", "é\\x41"))
+    assert rows(server) == [{"x": data}, {"x": "é\\x41".encode()}]
+
+
+def test_bytes_that_are_no_text_go_to_the_companion_of_a_text_column(server: Any) -> None:
+    write_versions(server, ("string", "a"), ("bytes", b"\xff"), ("bytes", b"b"))
+    assert [row.get("x") for row in rows(server)] == ["a", None, "b"]
+    assert companions(server) == [None, "/w==", None]

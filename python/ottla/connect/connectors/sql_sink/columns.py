@@ -41,6 +41,8 @@ class TableColumns:
         self._target = target
         self._table = table
         self._may_alter = may_alter
+        self._rejected_types: set[tuple[str, str]] = set()
+        """The columns and the kinds to which their stored values could not be converted. An attempt reads the table."""
         self.refresh()
 
     def refresh(self) -> None:
@@ -96,16 +98,19 @@ class TableColumns:
         return "\0" in cell.value or (cell.kind == "json" and _ESCAPED_NUL.search(cell.value) is not None)
 
     def _wider_type(self, name: str, cell: Cell) -> Cell | None:
-        return wider_type(self._type_of(name) or ColumnType(""), cell, is_mysql=self._target.dialect.is_mysql)
+        wider = wider_type(self._type_of(name) or ColumnType(""), cell, is_mysql=self._target.dialect.is_mysql)
+        return None if wider is None or (name, wider.kind) in self._rejected_types else wider
 
     def _widen(self, write: Write, name: str, cell: Cell) -> None:
         self.refresh()
         if (wider := self._wider_type(name, cell)) is not None:
             was_bytes = self.types[self._target.folded(name)].kind == "bytes"
-            dialect = self._target.dialect
-            self._target.execute(
-                dialect.retype(self._table, name, wider, is_key=name in write.key, was_bytes=was_bytes)
-            )
+            sql = self._target.dialect.retype(self._table, name, wider, is_key=name in write.key, was_bytes=was_bytes)
+            try:
+                self._target.execute(sql)
+            except DataError as error:  # a stored value is at fault, such as bytes that are not UTF-8
+                self._rejected_types.add((name, wider.kind))
+                log.warning("%s: the column %r cannot become %s: %s", self._table, name, wider.kind, error)
             self.refresh()
 
     def _set_aside(self, write: Write, name: str, cell: Cell) -> None:

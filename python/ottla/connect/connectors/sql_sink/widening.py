@@ -94,6 +94,8 @@ def stored_form(column: ColumnType, cell: Cell) -> Cell | None:
         is_json = cell.kind in ("json", "untyped") or (cell.kind == "string" and _is_declared(cell))
         return cell if is_json else Cell("json", json_of(cell))
     if column.kind in ("string", "text"):
+        if cell.kind == "bytes" and not _is_text(cell.value, allows_nul=column.kind == "text"):
+            return None
         return cell if _is_declared(cell) or isinstance(cell.value, str) else Cell("string", json_of(cell))
     cell = _parsed(cell)
     if cell.kind == "json":
@@ -153,6 +155,13 @@ def _is_accepted(column: ColumnType, cell: Cell) -> bool:
     if cell.kind == "string":
         return column.kind != "uuid" or _UUID_TEXT.fullmatch(cell.value) is not None
     return cell.kind in _ACCEPTED[column.kind]
+
+
+def _is_text(data: bytes, *, allows_nul: bool) -> bool:
+    try:
+        return "\0" not in data.decode() or allows_nul
+    except UnicodeError:
+        return False
 
 
 def _parsed(cell: Cell) -> Cell:
