@@ -231,3 +231,15 @@ def test_bytes_that_are_no_text_go_to_the_companion_of_a_text_column(server: Any
     write_versions(server, ("string", "a"), ("bytes", b"\xff"), ("bytes", b"b"))
     assert [row.get("x") for row in rows(server)] == ["a", None, "b"]
     assert companions(server) == [None, "/w==", None]
+
+
+@pytest.mark.parametrize("own", ["text", None])
+def test_a_field_with_the_name_of_a_companion_keeps_its_column(server: Any, own: str | None) -> None:
+    values = [{"x": 8, "x__json": "first"}, {"x": [1], "x__json": own}]
+    batch = records(*enumerate(values))
+    with sink(server) as task:
+        put(task, batch)
+        writes: list[Any] = [write_of(task.config, record) for record in batch]
+        assert list(comparison.Comparison(task._target).compare(writes)) == []
+    later = rows(server)[1]
+    assert (later.get("x__json"), str(later["x_8cdc16__json"])) == (own, "[1]")

@@ -8,6 +8,8 @@ from __future__ import annotations
 
 import logging
 import re
+from collections.abc import Container
+from functools import lru_cache
 from typing import Final
 
 from ottla._columns.column_names import COMPANION, substitute_name
@@ -25,9 +27,17 @@ def typed_names(write: Write) -> list[str]:
     return [name for name, cell in (write.key | write.values).items() if cell.kind]
 
 
-def companion_of(name: str) -> str:
+@lru_cache(maxsize=4096)
+def _companion_names(name: str) -> tuple[str, ...]:
+    """Return the names that a column's companion can have, with the usual one first."""
     bytes_max = NAME_BYTES_MAX - len(COMPANION)
-    return (name if len(name.encode()) <= bytes_max else substitute_name(name, bytes_max)) + COMPANION
+    substitute = substitute_name(name, bytes_max) + COMPANION
+    return (name + COMPANION, substitute) if len(name.encode()) <= bytes_max else (substitute,)
+
+
+def companions_of(name: str, fields: Container[str]) -> list[str]:
+    """Return the names for a column's companion that no field of the record has. A value goes to the first."""
+    return [companion for companion in _companion_names(name) if companion not in fields]
 
 
 class TableColumns:
@@ -55,17 +65,19 @@ class TableColumns:
 
     def fit(self, write: Write) -> None:
         """Change the table and the write so that each value is stored exactly, or raise `DataError`."""
-        for name, cell in (write.key | write.values).items():
+        fields = write.key | write.values
+        for name, cell in fields.items():
             if not cell.kind and self._type_of(name) is None:  # a null without a schema has no type
                 del write.values[name]
                 continue
             if self._type_of(name) is None:
                 self._add(write, name, cell)
-            if self._has_companions and name in write.values and self._type_of(companion_of(name)):
-                write.values.setdefault(companion_of(name), Cell("", None))  # an upsert replaces the earlier value
-            self._fit_cell(write, name, cell)
+            if self._has_companions and name in write.values:
+                for companion in filter(self._type_of, companions_of(name, fields)):
+                    write.values.setdefault(companion, Cell("", None))  # an upsert replaces the earlier value
+            self._fit_cell(write, name, cell, fields)
 
-    def _fit_cell(self, write: Write, name: str, cell: Cell) -> None:
+    def _fit_cell(self, write: Write, name: str, cell: Cell, fields: Container[str]) -> None:
         column = self._type_of(name) or ColumnType("")
         is_usual = cell.kind == column.kind and cell.kind not in ("bits", "decimal") and not column.is_unsigned
         if is_usual and not self._has_rejected_nul(cell):
@@ -77,11 +89,11 @@ class TableColumns:
         if self._may_alter and self._wider_type(name, cell) is not None:
             self._widen(write, name, cell)
         stored = self._stored_form(name, cell)
-        if stored is None and self._type_of(companion_of(name)) is None:
+        if stored is None and not any(map(self._type_of, companions_of(name, fields))):
             self.refresh()
             stored = self._stored_form(name, cell)
         if stored is None:
-            self._set_aside(write, name, cell)
+            self._set_aside(write, name, cell, fields)
         else:
             cells[name] = stored
 
@@ -113,16 +125,16 @@ class TableColumns:
                 log.warning("%s: the column %r cannot become %s: %s", self._table, name, wider.kind, error)
             self.refresh()
 
-    def _set_aside(self, write: Write, name: str, cell: Cell) -> None:
+    def _set_aside(self, write: Write, name: str, cell: Cell, fields: Container[str]) -> None:
         """Move a value to its companion column."""
-        companion, text = companion_of(name), Cell("companion", json_of(cell))
+        text = Cell("companion", json_of(cell))
+        kind = self.types[self._target.folded(name)].kind
+        problem = f"{self._table}.{name} is of the type {kind}, which cannot hold {text.value[:100]}"
+        companion = next(iter(companions_of(name, fields)), None)
+        if name in write.key or companion is None:
+            raise DataError(f"{problem}: ALTER its type")
         is_missing = self._type_of(companion) is None
-        is_taken = companion in write.values and write.values[companion].value is not None
-        if name in write.key or is_taken or (is_missing and not self._may_alter):
-            kind = self.types[self._target.folded(name)].kind
-            problem = f"{self._table}.{name} is of the type {kind}, which cannot hold {text.value[:100]}"
-            if name in write.key or is_taken:
-                raise DataError(f"{problem}: ALTER its type")
+        if is_missing and not self._may_alter:
             raise DataError(f"{problem}: ALTER its type, add a JSON column {companion}, or set auto.evolve=true")
         write.values |= {name: Cell("", None), companion: text}
         if is_missing:

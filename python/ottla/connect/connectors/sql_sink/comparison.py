@@ -10,7 +10,7 @@ from decimal import Decimal
 from typing import Any, Final
 
 from ottla.connect.connectors.changes.types import MICROSECOND, clock_text
-from ottla.connect.connectors.sql_sink.columns import companion_of
+from ottla.connect.connectors.sql_sink.columns import companions_of
 from ottla.connect.connectors.sql_sink.rows import Cell, Write, json_of
 from ottla.connect.connectors.sql_sink.target import Target
 
@@ -38,10 +38,12 @@ def _canonical(kind: str, value: Any) -> Any:
     return value if isinstance(value, bytes) else str(value)
 
 
-def _has(row: dict[str, Any], name: str, cell: Cell) -> bool:
-    """Return whether a row has a cell's value, in its own column or in the companion."""
-    if (text := row.get(companion_of(name))) is not None:
-        return bool(_canonical("json", text) == _canonical("json", json_of(cell)))
+def _has(row: dict[str, Any], name: str, write: Write) -> bool:
+    """Return whether a row has a value of a write, in its own column or in the companion."""
+    cell = write.values[name]
+    for companion in companions_of(name, write.values):
+        if (text := row.get(companion)) is not None:
+            return bool(_canonical("json", text) == _canonical("json", json_of(cell)))
     try:
         return bool(_canonical(cell.kind, cell.value) == _canonical(cell.kind, row.get(name)))
     except (TypeError, ValueError):  # the column has a value of another type
@@ -72,7 +74,8 @@ class Comparison:
         table, key = writes[0].table, writes[0].key
         seen, columns = self._seen.setdefault(table, (key, set()))[1], self._target.columns(table) or {}
         cells = key | {name: cell for name, cell in writes[0].values.items() if self._target.folded(name) in columns}
-        companions = [name for name in map(companion_of, writes[0].values) if self._target.folded(name) in columns]
+        possible = (companion for name in writes[0].values for companion in companions_of(name, writes[0].values))
+        companions = [name for name in possible if self._target.folded(name) in columns]
         cells |= dict.fromkeys(companions, Cell("json", None))
         names, marks = self._key_terms(key)
         for at in range(0, len(writes), _CHUNK_ROWS):
@@ -86,7 +89,7 @@ class Comparison:
                 seen.add(place := _key(key, list(shown.values())))
                 if (row := stored.get(place)) is None:
                     yield table, shown, "missing", ()
-                elif different := tuple(name for name, cell in write.values.items() if not _has(row, name, cell)):
+                elif different := tuple(name for name in write.values if not _has(row, name, write)):
                     yield table, shown, "different", different
 
     def extra_rows(self, tables: Sequence[str] = ()) -> Iterator[Found]:
