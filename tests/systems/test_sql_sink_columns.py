@@ -243,3 +243,10 @@ def test_a_field_with_the_name_of_a_companion_keeps_its_column(server: Any, own:
         assert list(comparison.Comparison(task._target).compare(writes)) == []
     later = rows(server)[1]
     assert (later.get("x__json"), str(later["x_8cdc16__json"])) == (own, "[1]")
+
+
+@pytest.mark.parametrize(("name", "zone"), [("timestamp-nanos", "Z"), ("local-timestamp-nanos", "")])
+def test_a_time_with_declared_nanoseconds_goes_to_the_companion_column(server: Any, name: str, zone: str) -> None:
+    assert write(server, {"x": -1}, {"x": 1000}, schema=avro_schema(x=logical("long", name))) == []
+    assert companions(server) == [f"1969-12-31T23:59:59.999999999{zone}", None]
+    assert rows(server)[1]["x"].microsecond == 1

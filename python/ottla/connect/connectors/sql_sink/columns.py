@@ -80,7 +80,7 @@ class TableColumns:
     def _fit_cell(self, write: Write, name: str, cell: Cell, fields: Container[str]) -> None:
         column = self._type_of(name) or ColumnType("")
         is_usual = cell.kind == column.kind and cell.kind not in ("bits", "decimal") and not column.is_unsigned
-        if is_usual and not self._has_rejected_nul(cell):
+        if is_usual and not cell.is_too_fine and not self._has_rejected_nul(cell):
             return
         cells = write.key if name in write.key else write.values
         if column.kind == "bits":

@@ -64,6 +64,8 @@ class Cell(NamedTuple):
     has_schema: bool = True
     is_widened: bool = False
     """Whether its type has replaced a narrower one of the schema, which the field's column may still have."""
+    is_too_fine: bool = False
+    """Whether it is a time with a fraction of a microsecond. The value is then its ISO 8601 text."""
 
 
 class _Column(NamedTuple):
@@ -108,9 +110,13 @@ class Write:
         return [cell.value for cell in (*self.values.values(), *self.key.values())]
 
 
+def _is_too_fine(type_: Type, value: Any) -> bool:
+    return bool(value * type_.unit_ns % US if type(value) is int else nanos_of(value))
+
+
 def moment_for_driver(type_: Type, value: Any) -> Any:
     """Return a time of day as text, since MySQL's is also a duration, and a timestamp in UTC without its zone."""
-    if value * type_.unit_ns % US if type(value) is int else nanos_of(value):
+    if _is_too_fine(type_, value):
         raise ValueError(
             f"{value}{' ns' * (type(value) is int)} has a fraction of a microsecond, which the database would drop"
         )
@@ -136,7 +142,7 @@ def json_of(cell: Cell) -> str:
     """Return the value of a cell as JSON text."""
     if cell.kind in ("json", "untyped"):
         return str(cell.value)
-    if cell.kind == "zoned":
+    if cell.kind == "zoned" and not cell.is_too_fine:
         return to_json(cell.value.replace(tzinfo=UTC)).decode()
     return to_json(cell.value).decode()
 
@@ -184,6 +190,16 @@ _clocks: Final = PerSchema(
     }
 )
 """The fields that may have nanoseconds, and the columns for those."""
+_fine_times: Final = PerSchema(
+    lambda row: {
+        field.name: type_
+        for field in row.fields
+        if (type_ := meaning_of(field.schema)).kind in TIMES
+        and (type_.unit_ns < US or has_clocks(type_))
+        and field.name not in _clocks(row)
+    }
+)
+"""The other fields that may have nanoseconds, and their types. Such a value goes to the companion column."""
 
 
 def _with_nanos(config: JdbcConfig, row: dict[str, Any], schema: Schema | None) -> dict[str, Cell]:
@@ -194,7 +210,15 @@ def _with_nanos(config: JdbcConfig, row: dict[str, Any], schema: Schema | None) 
             nanos[column] = Cell("", None)
         elif config.pk_mode != "record_value" or name not in (config.pk_fields or row):
             row, nanos[column] = row | {name: without_nanos(row[name])}, Cell("int32", found)
-    return _cells(row, schema) | nanos
+    texts = {
+        name: time_text(type_, row[name])
+        for name, type_ in (_fine_times(schema).items() if schema else ())
+        if named(name, partial(_is_too_fine, type_))(row.get(name))
+    }
+    cells = _cells(row | dict.fromkeys(texts) if texts else row, schema)
+    for name, text in texts.items():
+        cells[name] = cells[name]._replace(value=text, is_too_fine=True)
+    return cells | nanos
 
 
 def cell_of(value: Any) -> Cell:

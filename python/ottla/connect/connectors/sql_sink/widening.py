@@ -88,6 +88,8 @@ def mysql_type(declaration: str) -> ColumnType:
 
 def stored_form(column: ColumnType, cell: Cell) -> Cell | None:
     """Return a cell in the form in which a column keeps its value exactly, or None if there is no such form."""
+    if cell.is_too_fine and column.kind not in ("json", "string", "text"):
+        return None
     if cell.value is None or not column.kind:
         return cell
     if column.kind == "json":
