@@ -305,3 +305,15 @@ def test_a_large_json_integer_keeps_its_value_in_a_field_of_doubles(tmp_path: Pa
     values = [{"n": 2**60}, {"n": -(2**70)}]
     files, _ = written(tmp_path, records_of(list(map(convert, values)), schema), format=suffix)
     assert rows_of(files) == values
+
+
+@pytest.mark.parametrize(
+    ("kind", "key", "text"),
+    [("unsigned", Decimal(2**64 - 1), "18446744073709551615"), ("int", -7, "-7"), ("boolean", True, "true")],
+)
+def test_the_keys_of_a_map_are_text_in_an_avro_file(tmp_path: Path, kind: Any, key: Any, text: str) -> None:
+    entries = Type("map", key=Type(kind), parts=(Type("int"),))
+    inner = Type("record", nullable=True, fields=(Field("m", entries),))
+    schema, _ = connect_form(Type("record", fields=(Field("a", Type("array", parts=(inner,))),)), is_json=False)
+    files, _ = written(tmp_path, records_of([{"a": [{"m": {key: 1}}, None]}], schema), format="avro")
+    assert rows_of(files) == [{"a": [{"m": {text: 1}}, None]}]

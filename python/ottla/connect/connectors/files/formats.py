@@ -23,8 +23,8 @@ from ottla._columns.column_names import COMPANION, substitute_name
 from ottla._columns.extension import extended, with_nanos_apart
 from ottla._schemas.resolution import EXACT, merged
 from ottla._schemas.types import NODES_MAX, NULL, Field, Type
-from ottla._schemas.values import Mismatch, to_json, width_of
-from ottla.connect.api import DataError, Schema, SchemaType, SinkRecord, struct
+from ottla._schemas.values import Convert, Mismatch, key_text, nullable, same, to_json, width_of
+from ottla.connect.api import STRING, DataError, Schema, SchemaType, SinkRecord, struct
 from ottla.connect.connectors.files.config import FilesConfig
 from ottla.connect.connectors.values import as_json, inferred_type, typed_rows
 from ottla.connect.convert.json_values import write_json
@@ -243,6 +243,30 @@ class _AvroNames:
         return found
 
 
+def _with_text_keys(schema: Schema) -> tuple[Schema, Convert]:
+    """Return a schema whose maps have strings as keys, as Avro requires, and the conversion of its values."""
+    if schema.element is not None:
+        made, convert = _collection_with_text_keys(schema, *_with_text_keys(schema.element))
+    else:
+        forms = {field.name: _with_text_keys(field.schema) for field in schema.fields}
+        needed = {name: each for name, (_, each) in forms.items() if each is not same}
+        if not needed:
+            return schema, same
+        made = replace_schema(schema, fields=struct({name: part for name, (part, _) in forms.items()}).fields)
+        convert = nullable(lambda row: row | {name: each(row[name]) for name, each in needed.items() if name in row})
+    return made if convert is same else replace_schema(made, default=convert(schema.default)), convert
+
+
+def _collection_with_text_keys(schema: Schema, element: Schema, convert: Convert) -> tuple[Schema, Convert]:
+    has_other_keys = schema.key is not None and schema.key.type is not SchemaType.STRING
+    if convert is same and not has_other_keys:
+        return schema, same
+    if schema.type is SchemaType.ARRAY:
+        return replace_schema(schema, element=element), nullable(lambda values: list(map(convert, values)))
+    made = replace_schema(schema, key=STRING if has_other_keys else schema.key, element=element)
+    return made, nullable(lambda entries: {key_text(key): convert(part) for key, part in entries.items()})
+
+
 def _avro(schema: Schema, values: Sequence[Any]) -> bytes:
     """Write an object container file, as Avro's specification defines it, with the records of `AvroConverter`."""
     from ottla._schemas.formats.avro_codec import AvroCodec
@@ -252,7 +276,8 @@ def _avro(schema: Schema, values: Sequence[Any]) -> bytes:
         schema, values = struct({"value": schema}), [{"value": value} for value in values]
     type_ = extended(to_type(schema), values)
     schema, rename = with_allowed_names(with_fields_of(schema, type_), names := _AvroNames())
-    values = list(map(rename, with_nanos_apart(values, type_)))
+    schema, convert_keys = _with_text_keys(schema)
+    values = [convert_keys(rename(value)) for value in with_nanos_apart(values, type_)]
     avro = json.dumps(to_avro(replace_schema(schema, optional=False), keeps_precision=True))
     texts = avro, '{"type":"map","values":"bytes"}', '"long"', '"bytes"'
     write, meta, long, data = (AvroCodec({"": text}).write for text in texts)
