@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import csv
+import io
 import json
 import os
 from collections.abc import Callable
@@ -13,6 +14,7 @@ from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
+import fastavro
 import polars
 import pytest
 
@@ -25,7 +27,7 @@ from ottla.connect.connectors.files.local import LocalConfig, LocalStore, LocalT
 from ottla.connect.convert.typed import connect_form
 from ottla.connect.runtime.sink import Context
 from ottla.connect.settings import InvalidConfig
-from tests.kit.sinks import PARTITION, records_of, rows_of
+from tests.kit.sinks import PARTITION, avro_schema, records_of, rows_of
 from tests.systems.pipes import connector
 
 
@@ -317,3 +319,10 @@ def test_the_keys_of_a_map_are_text_in_an_avro_file(tmp_path: Path, kind: Any, k
     schema, _ = connect_form(Type("record", fields=(Field("a", Type("array", parts=(inner,))),)), is_json=False)
     files, _ = written(tmp_path, records_of([{"a": [{"m": {key: 1}}, None]}], schema), format="avro")
     assert rows_of(files) == [{"a": [{"m": {text: 1}}, None]}]
+
+
+@pytest.mark.parametrize(("unit", "microsecond"), [("millis", 7000), ("micros", 7)])
+def test_a_local_timestamp_keeps_its_logical_type_in_an_avro_file(tmp_path: Path, unit: str, microsecond: int) -> None:
+    schema = avro_schema(at=["null", {"type": "long", "logicalType": f"local-timestamp-{unit}"}])
+    (data,) = written(tmp_path, records_of([{"at": 7}], schema), format="avro")[0].values()
+    assert list(fastavro.reader(io.BytesIO(data))) == [{"at": datetime(1970, 1, 1, microsecond=microsecond)}]

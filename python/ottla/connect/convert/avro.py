@@ -31,6 +31,10 @@ _LOGICAL: Final = {
     TIMESTAMP_NAME: "timestamp-millis",
     DECIMAL_NAME: "decimal",
 }
+_LOCAL: Final[dict[str | None, str]] = {
+    "io.debezium.time.Timestamp": "local-timestamp-millis",
+    "io.debezium.time.MicroTimestamp": "local-timestamp-micros",
+}
 
 
 class _Writer:
@@ -61,6 +65,9 @@ class _Writer:
             raise DataError("a map with non-string keys cannot be written in Avro")
         if schema.type is SchemaType.STRUCT:
             return self._record(schema, extra)
+        # A format's own local timestamp has Debezium's name only within Connect, which lacks such a type.
+        if schema.name in _LOCAL and not to_type(schema).connect_name:
+            return {"type": "long", "logicalType": _LOCAL[schema.name]}
         name = KINDS[schema.type]
         if schema.type in (SchemaType.INT8, SchemaType.INT16):
             extra["connect.type"] = schema.type.value
