@@ -40,6 +40,22 @@ def _with_queue_parts(topics: Collection[str]) -> set[str]:
     return {*topics, *map(delay_topic, topics), *map(dead_letter_topic, topics)}
 
 
+async def _topics_of_group(admin: Admin, group: str) -> set[str]:
+    description = await admin.groups.describe(group)
+    read = {lag.partition.topic for lag in await admin.groups.lag(description)}
+    return _with_queue_parts(read) if description.kind == "share" else read
+
+
+async def _corrupt_coordinators(admin: Admin, servers: str) -> ClusterSnapshot | None:
+    """Return a snapshot of the topics that hold the state of groups, if they have damaged records without a copy."""
+    from ottla.console.storage_health import lacks_copy
+    from ottla.console.watch import GROUP_TOPICS, Watcher
+
+    watcher = Watcher(admin, servers, topics=GROUP_TOPICS, groups=[])
+    await watcher.poll()
+    return watcher.snapshot if any(lacks_copy(watcher.snapshot, topic) for topic in GROUP_TOPICS) else None
+
+
 def _watch(
     servers: str,
     sample: timedelta | None,
@@ -50,7 +66,7 @@ def _watch(
 ) -> ClusterSnapshot:
     """Poll one topic, one group with its topics, or the whole cluster: at least twice, if there is a controller."""
     from ottla.console.availability import require_controller
-    from ottla.console.watch import Watcher
+    from ottla.console.watch import CORRUPT_COORDINATOR_S, Watcher
 
     async def main(admin: Admin) -> ClusterSnapshot:
         watcher = Watcher(admin, servers, is_thorough=True)
@@ -59,9 +75,14 @@ def _watch(
             watcher = Watcher(admin, servers, topics=topics, groups=[], is_thorough=True)
         elif group is not None:
             await require_controller(admin, timeout_s=0)
-            description = await admin.groups.describe(group)
-            read = {lag.partition.topic for lag in await admin.groups.lag(description)}
-            read = _with_queue_parts(read) if description.kind == "share" else read
+            read = None
+            with anyio.move_on_after(CORRUPT_COORDINATOR_S):
+                read = await _topics_of_group(admin, group)
+            if read is None:
+                if (corrupt := await _corrupt_coordinators(admin, servers)) is not None:
+                    corrupt.gaps[f"the group {group}"] = "its coordinator did not respond in time"
+                    return corrupt
+                read = await _topics_of_group(admin, group)
             watcher = Watcher(admin, servers, topics=read, groups=[group], is_thorough=True)
         await watcher.poll()
         if topic is not None and topic not in watcher.snapshot.topics:
@@ -84,8 +105,6 @@ def _watch(
     snapshot = run_admin(servers, main, topics=[topic] if topic else [], group=group)
     for part, error in () if snapshot.no_controller else snapshot.gaps.items():
         print(f"ottla: could not read {part}: {error}", file=sys.stderr)
-    if group is not None and group not in snapshot.groups:
-        raise typer.Exit(1)
     return snapshot
 
 
@@ -114,7 +133,15 @@ def group(
 
     Example: ottla why group orders
     """
-    _print(list(_watch(bootstrap_server, sample, group=name).groups[name].findings), as_json=as_json)
+    from ottla.console.storage_health import of_storage
+    from ottla.console.watch import GROUP_TOPICS
+
+    snapshot = _watch(bootstrap_server, sample, group=name)
+    if name not in snapshot.groups:
+        if found := [each for part in GROUP_TOPICS for each in of_storage(snapshot, snapshot.seen_ms, part)]:
+            _print(found, as_json=as_json)
+        raise typer.Exit(1)
+    _print(list(snapshot.groups[name].findings), as_json=as_json)
 
 
 @app.command()

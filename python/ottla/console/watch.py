@@ -18,6 +18,7 @@ import anyio
 from ottla._common.batch_times import PEEK_BYTES, first_timestamp_ms, record_share
 from ottla._common.dead_letters import origin_of
 from ottla._common.topic_partition import TopicPartition
+from ottla._common.topics import CONSUMER_OFFSETS, SHARE_GROUP_STATE, TRANSACTION_STATE
 from ottla._protocol.messages.describe_groups import DescribeGroupsRequest
 from ottla._protocol.messages.describe_log_dirs import DescribeLogDirsRequest
 from ottla._protocol.versions import ApiKey
@@ -29,13 +30,18 @@ from ottla.console.bucket_health import stored_bytes
 from ottla.console.history import Series
 from ottla.console.queue_health import of_queue
 from ottla.console.snapshot import ClusterSnapshot, GroupState, OpenTransaction, QueueState, TopicState
-from ottla.console.storage_health import corrupt_replicas
+from ottla.console.storage_health import corrupt_replicas, lacks_copy
 from ottla.errors import ErrorCode, KafkaError
 
 REQUEST_TIMEOUT_MS: Final = 5_000
 QUEUE_TIMEOUT_MS: Final = 4_000
 NO_CONTROLLER_S: Final = 0.3
 """Without a controller, the time for reading what the remaining brokers know."""
+GROUP_TOPICS: Final = (CONSUMER_OFFSETS, SHARE_GROUP_STATE)
+COORDINATOR_TOPICS: Final = {"transactions": (TRANSACTION_STATE,), "groups": GROUP_TOPICS}
+"""By step, the topics from which its coordinators load their state."""
+CORRUPT_COORDINATOR_S: Final = 2.0
+"""The time for a step while such a topic has damaged records. A coordinator that has loaded them still responds."""
 INTERVAL_S: Final = 2.0
 PAUSE_FACTOR: Final = 5
 PAUSE_MAX_S: Final = 20.0
@@ -139,7 +145,9 @@ class Watcher:
             if name in self.skipped:
                 continue
             gaps[name] = "no response in time"
-            with anyio.CancelScope(deadline=min(deadline_s, anyio.current_time() + limit_s)):
+            is_corrupt = any(lacks_copy(snapshot, topic) for topic in COORDINATOR_TOPICS.get(name, ()))
+            step_s = CORRUPT_COORDINATOR_S if is_corrupt else limit_s
+            with anyio.CancelScope(deadline=min(deadline_s, anyio.current_time() + step_s)):
                 try:
                     await step()
                     del gaps[name]
