@@ -72,7 +72,9 @@ def read(wire: Wire, at: TopicPartition, offsets: range) -> Reading:
 
 def conditions(wire: Wire) -> tuple[StorageCondition, ...]:
     """Return what a broker reports about its records, which is what `ottla why` shows."""
-    return tuple(wire.request(ApiKey.DESCRIBE_LOG_DIRS, 4, DescribeLogDirsRequest(topics=None)).storage)
+    return tuple(
+        wire.request(ApiKey.DESCRIBE_LOG_DIRS, 4, DescribeLogDirsRequest(topics=None, include_storage=True)).storage
+    )
 
 
 def reported_offsets(reported: Collection[StorageCondition], at: TopicPartition) -> set[int]:
