@@ -99,6 +99,7 @@ class Fetcher:
         self._preferred: dict[TopicPartition, tuple[int, float]] = {}
         """Each partition's preferred read replica (KIP-392) and its expiry time."""
         self.current_error: KafkaError | None = None
+        self._corrupt_offsets: dict[TopicPartition, int] = {}
         """The last fetch error."""
         self._stale_until_s = 0.0
 
@@ -337,11 +338,21 @@ class Fetcher:
         if was_preferred and code is ErrorCode.OFFSET_OUT_OF_RANGE:
             return  # the replica may be lagging: retry at the leader
         self.current_error = KafkaError(code, f"{partition}: {code.name}")
+        if code is ErrorCode.CORRUPT_MESSAGE:
+            self._warn_of_corruption(partition)
         if self._subscription.on_fetch_error(partition, code, self._options.reset):
             self._on_stale_metadata()
         elif code is ErrorCode.OFFSET_OUT_OF_RANGE:
             text = "%s has no offset %d, so records may be missed or repeated: resetting by auto_offset_reset=%s"
             log.warning(text, partition, self._subscription.state(partition).fetch_offset, self._options.reset.value)
+
+    def _warn_of_corruption(self, partition: TopicPartition) -> None:
+        """The fetch is retried, because a repair or an operator can end the wait. That wait must not be silent."""
+        offset = self._subscription.state(partition).fetch_offset
+        if self._corrupt_offsets.get(partition) != offset:
+            self._corrupt_offsets[partition] = offset
+            text = "%s waits at the corrupt offset %d: `ottla why topic %s` shows the remedy"
+            log.warning(text, partition, offset, partition.topic)
 
     async def _validate(self, leader: int, partitions: list[TopicPartition]) -> None:
         """Check that a new leader's log contains the records read from the previous leader."""

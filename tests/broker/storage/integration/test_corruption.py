@@ -10,7 +10,7 @@ import pytest
 
 from ottla._native import decode_batches
 from ottla.client import ResourceType, TopicPartition
-from ottla.client.sync import Admin
+from ottla.client.sync import Admin, Consumer
 from ottla.errors import ErrorCode
 from ottla.offline.check import Summary, check_directory
 from ottla.offline.finding import Severity
@@ -100,6 +100,14 @@ def test_readers_pass_what_the_scrub_has_found_once_the_loss_is_accepted(data_di
         wait_until(lambda: "loss_accepted" in broker.output_path.read_text())
         assert wire.values("topic") == VALUES[:15] + VALUES[16:]
     assert findings(data_dir) == []
+
+
+def test_a_consumer_says_that_it_waits_at_a_corrupt_offset(data_dir: Path, caplog: pytest.LogCaptureFixture) -> None:
+    flip_a_bit_of_offset_15(data_dir)
+    with BrokerProcess(data_dir, settings=SETTINGS) as broker, Consumer(broker.bootstrap_servers) as consumer:
+        consumer.assign([TopicPartition("topic", 0)])
+        consumer.seek(TopicPartition("topic", 0), 15)
+        wait_until(lambda: not consumer.poll(timeout_ms=50) and "waits at the corrupt offset 15" in caplog.text)
 
 
 @pytest.mark.slow
