@@ -296,7 +296,8 @@ class Rows:
             if width_of(other._type) > NODES_MAX:  # its names are data
                 return None
             other._set_columns(None)
-        return None if other._columns == self._columns else other
+        # Only the metadata tell a column of JSON text from one of plain text.
+        return None if other._columns.equals(self._columns, check_metadata=True) else other
 
     def rows_of(
         self, batches: Iterator[Any], schema: Any, on_error: OnError, may_restart: Callable[[], bool]

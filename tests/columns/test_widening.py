@@ -1,0 +1,57 @@
+"""Valid values that the columns of a sample do not hold reach a scan exactly, wherever they are in a topic."""
+
+from collections.abc import Iterator
+from math import inf
+from typing import Any
+
+import pyarrow as pa
+import pytest
+
+from ottla._columns.records import record_batch
+from ottla._native import RecordSlice
+from ottla._schemas.formats.codec import Codec
+from ottla._schemas.registry.framing import with_id
+from ottla.sql import decoded
+from ottla.sql.decoded import BadRecords, Decoding
+
+
+class OneSchema:
+    """A registry with a single schema."""
+
+    def __init__(self, codec: Codec) -> None:
+        self._codec = codec
+
+    def latest_id(self, subject: str) -> int:
+        return 1
+
+    def revised(self, schema_id: int, subject: str) -> Codec:
+        return self._codec
+
+
+@pytest.fixture(autouse=True, params=[1, 1000], ids=["after-the-sample", "in-the-sample"])
+def sample_size(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(decoded, "SAMPLE_RECORDS", request.param)
+
+
+def decoding_of(codec: Codec | None, *payloads: bytes) -> Decoding:
+    values = [payload if codec is None else with_id(1, payload) for payload in payloads]
+    rows = [{"value": value, "offset": at, "partition": 0, "timestamp": 1} for at, value in enumerate(values)]
+
+    def records() -> Iterator[Any]:
+        yield pa.RecordBatch.from_pylist(rows, record_batch(RecordSlice([])).schema)
+
+    schemas: Any = None if codec is None else OneSchema(codec)
+    return Decoding("topic", records, schemas, None, lambda: BadRecords("raise", None, {}))
+
+
+def column(codec: Codec | None, *payloads: bytes, name: str = "x") -> list[Any]:
+    _, batches = decoding_of(codec, *payloads).read(inf)
+    return [cell for batch in batches for cell in batch[name].to_pylist()]
+
+
+def objects(*texts: str) -> list[bytes]:
+    return [b'{"x":%s}' % text.encode() for text in texts]
+
+
+def test_a_column_of_text_becomes_json_text() -> None:
+    assert column(None, *objects('"a"', "5", '"5"')) == ["a", "5", '"5"']
