@@ -1,5 +1,6 @@
 """Valid values that the columns of a sample do not hold reach a scan exactly, wherever they are in a topic."""
 
+import json
 from collections.abc import Iterator
 from math import inf
 from typing import Any
@@ -9,6 +10,7 @@ import pytest
 
 from ottla._columns.records import record_batch
 from ottla._native import RecordSlice
+from ottla._schemas.formats.avro_codec import AvroCodec
 from ottla._schemas.formats.codec import Codec
 from ottla._schemas.registry.framing import with_id
 from ottla.sql import decoded
@@ -55,3 +57,18 @@ def objects(*texts: str) -> list[bytes]:
 
 def test_a_column_of_text_becomes_json_text() -> None:
     assert column(None, *objects('"a"', "5", '"5"')) == ["a", "5", '"5"']
+
+
+def avro(type_: Any) -> Codec:
+    return AvroCodec({"": json.dumps({"type": "record", "name": "R", "fields": [{"name": "x", "type": type_}]})})
+
+
+@pytest.mark.parametrize("logical", ["timestamp-millis", "local-timestamp-millis"])
+def test_the_greatest_long_as_a_timestamp_is_kept(logical: str) -> None:
+    codec = avro({"type": "long", "logicalType": logical})
+    first, last = column(codec, *(avro("long").write({"x": number}) for number in (0, 2**63 - 1)))
+    assert (first.removesuffix("Z"), last) == ("1970-01-01T00:00:00", str(2**63 - 1))
+
+
+def test_a_timestamp_does_not_hold_back_output() -> None:
+    assert not decoding_of(avro({"type": "long", "logicalType": "timestamp-millis"}), b"\0")._rows.may_change

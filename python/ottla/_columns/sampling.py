@@ -12,7 +12,7 @@ from ottla._columns.builder import Builder, each_column
 from ottla._columns.cells import Budget
 from ottla._columns.extension import extended, has_clocks
 from ottla._columns.groups import WriterGroup, by_writer
-from ottla._columns.widening import may_need_widening, widened
+from ottla._columns.widening import can_widen, may_need_widening, widened
 from ottla._common.fast_json import loads
 from ottla._schemas.formats.codec import Codec
 from ottla._schemas.types import Type
@@ -34,7 +34,7 @@ def _holding(codec: Codec | Type, group: WriterGroup) -> Type:
         values = _read_valid(loads, payloads)
         wider = writer if widened(writer, values) is writer else _widened_for_valid(writer, codec, payloads)
         return _extended_if_valid(wider, values, undeclared=True)
-    if not (has_clocks(writer) or may_need_widening(writer)):
+    if not (has_clocks(writer) or can_widen(writer) or may_need_widening(writer)):
         return writer
     if _fit_natively(codec, group):
         return writer

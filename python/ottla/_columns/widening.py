@@ -52,8 +52,18 @@ def widened(type_: Type, values: Iterable[Any]) -> Type:
     return _of_json(type_, present)
 
 
-def may_need_widening(type_: Type) -> bool:
+def can_widen(type_: Type) -> bool:
     """Return whether an Avro or Protobuf type has a part for which `widened` can return another."""
+    if type_.kind in (*TIMES, "decimal"):
+        return True
+    return any(map(can_widen, (*type_.parts, *(field.type for field in type_.fields))))
+
+
+def may_need_widening(type_: Type) -> bool:
+    """Return whether an Avro or Protobuf type is likely enough to widen that a reader should hold back its output.
+
+    Avro's timestamps do not count. Most topics have one, and it fails to fit only beyond the year 294,000.
+    """
     if type_.kind == "time" or (type_.wire == "message" and type_.kind != "record"):
         return True
     return any(map(may_need_widening, (*type_.parts, *(field.type for field in type_.fields))))

@@ -8,7 +8,7 @@ import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from decimal import Decimal
-from io import RawIOBase, TextIOWrapper
+from io import DEFAULT_BUFFER_SIZE, RawIOBase, TextIOWrapper
 from itertools import islice
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, BinaryIO, Final, cast
@@ -122,10 +122,8 @@ def _held_back(target: BinaryIO, session: Session) -> Iterator[BinaryIO]:
     """Yield a stream that drops its content if the query starts again."""
     from ottla.sql.decoded import ColumnsChanged
 
-    if session.has_fixed_columns:
-        yield target
-        return
-    held = _HeldOutput(target, session)
+    # Even columns that count as fixed can widen. Holding as much as the stream's own buffer does delays nothing.
+    held = _HeldOutput(target, session, DEFAULT_BUFFER_SIZE if session.has_fixed_columns else HELD_BYTES_MAX)
     try:
         yield cast(BinaryIO, held)
     finally:
@@ -136,8 +134,9 @@ def _held_back(target: BinaryIO, session: Session) -> Iterator[BinaryIO]:
 class _HeldOutput(RawIOBase):
     """Holds back the beginning of a result, because a query can start again only until it has written something."""
 
-    def __init__(self, target: BinaryIO, session: Session) -> None:
+    def __init__(self, target: BinaryIO, session: Session, limit_bytes: int) -> None:
         self._target = target
+        self._limit_bytes = limit_bytes
         self._session = session
         self._held: bytearray | None = bytearray()
 
@@ -151,7 +150,7 @@ class _HeldOutput(RawIOBase):
         if self._held is None:
             return self._target.write(data)
         self._held += data
-        if len(self._held) > HELD_BYTES_MAX and self._session.forbid_restart():
+        if len(self._held) > self._limit_bytes and self._session.forbid_restart():
             self.release()
         return len(data)
 

@@ -10,6 +10,7 @@ from copy import copy
 from decimal import Decimal
 from functools import cached_property, lru_cache, reduce
 from itertools import islice
+from math import inf
 from pathlib import Path
 from typing import Any, Final
 
@@ -277,7 +278,7 @@ class Rows:
 
     @property
     def may_change(self) -> bool:
-        """Whether a valid record can need other columns."""
+        """Whether output should be held back, because a valid record may well need other columns."""
         if self._declared is not None:
             return self._declared.is_class
         if self._decode_plain is _decode_whole:
@@ -287,7 +288,7 @@ class Rows:
 
     def _adapted(self, batch: Any) -> Rows | None:
         """Return a copy with the columns that a batch needs, or None if it needs no others."""
-        if not self.may_change:
+        if self._declared is not None and not self._declared.is_class:
             return None
         other = copy(self)
         if self._declared is not None and self._chosen is not None:
@@ -623,8 +624,9 @@ class Decoding:
         held_bytes = HELD_BYTES_MAX if held_bytes is None else held_bytes
         bad_records = self._bad_records()  # it reports a record once, however often the reading starts
         while True:
+            is_worth_holding = self._rows.may_change or held_bytes == inf  # then the caller keeps all batches anyway
             try:
-                return self._read_ahead(held_bytes if self._rows.may_change else 0, bad_records)
+                return self._read_ahead(held_bytes if is_worth_holding else 0, bad_records)
             except ColumnsChanged as change:
                 self._rows = change.rows
 

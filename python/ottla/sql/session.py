@@ -291,7 +291,7 @@ class Session:
 
     @property
     def has_fixed_columns(self) -> bool:
-        """Whether no record of the topics used so far can make a statement start again."""
+        """Whether the topics used so far are unlikely to make a statement start again."""
         return not any(table.may_change for table in self._tables.values())
 
     def forbid_restart(self) -> bool:
