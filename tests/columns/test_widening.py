@@ -72,3 +72,19 @@ def test_the_greatest_long_as_a_timestamp_is_kept(logical: str) -> None:
 
 def test_a_timestamp_does_not_hold_back_output() -> None:
     assert not decoding_of(avro({"type": "long", "logicalType": "timestamp-millis"}), b"\0")._rows.may_change
+
+
+def test_a_branch_of_a_union_widens_and_keeps_its_name() -> None:
+    codec = avro(["string", {"type": "int", "logicalType": "time-millis"}])
+    payloads = [avro(["string", "int"]).write({"x": value}) for value in ("a", 1000, 86_400_000)]
+    cells = [(cell["string"], cell["time"]) for cell in column(codec, *payloads)]
+    assert cells == [("a", None), (None, "00:00:01"), (None, "86400000")]
+
+
+def test_a_field_of_a_record_in_a_union_widens() -> None:
+    def union(type_: Any) -> Codec:
+        return avro(["string", {"type": "record", "name": "Inner", "fields": [{"name": "at", "type": type_}]}])
+
+    payloads = [union("int").write({"x": value}) for value in ("a", {"at": -1})]
+    cells = column(union({"type": "int", "logicalType": "time-millis"}), *payloads)
+    assert cells == [{"string": "a", "Inner": None}, {"string": None, "Inner": {"at": "-1"}}]

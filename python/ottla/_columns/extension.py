@@ -98,10 +98,15 @@ def grafted(target: Type, source: Type) -> Type:
     """Add the further fields of one version of a type to another. A time also takes over the unit of nanoseconds."""
     if source.logical == WIDENED and target.wire and source.kind == "any":
         return source
+    if is_tagged(target) and is_tagged(source):
+        return replace(target, parts=tuple(grafted(part, source) for part in target.parts))
     if is_tagged(target):
         at = branch_for(source, target.parts)
         return replace(target, parts=tuple(grafted(p, source) if n == at else p for n, p in enumerate(target.parts)))
     if is_tagged(source):
+        for part in source.parts:
+            if part.logical == WIDENED and part.name == (target.name or target.kind):
+                return part
         at = branch_for(target, branches_of(source))
         return target if at is None else grafted(target, source.parts[at])
     if target.kind == source.kind in _COLLECTIONS:

@@ -17,7 +17,7 @@ from msgspec.structs import replace
 from ottla._columns.cells import Budget, Cells, is_json_text
 from ottla._schemas.logical import LOGICAL, logical_type
 from ottla._schemas.resolution import is_tagged
-from ottla._schemas.types import ANY, TIMES, Field, Type
+from ottla._schemas.types import ANY, TIMES, Field, Type, branch_names
 from ottla._schemas.values import EXACT_MAX, Mismatch, TooFine
 
 WIDENED: Final = "widened"
@@ -38,8 +38,10 @@ def widened(type_: Type, values: Iterable[Any]) -> Type:
     anything else becomes JSON text. Fields that the type lacks are the subject of `extension`.
     """
     present = [value for value in values if value is not None]
-    if not present or is_json_text(type_) or is_tagged(type_) or _is_stored_by_connect(type_):
+    if not present or is_json_text(type_) or _is_stored_by_connect(type_):
         return type_
+    if is_tagged(type_):
+        return _union(type_, present)
     match type_.kind:
         case "record":
             return _record(type_, present) if _are_all(present, dict) else _JSON_TEXT
@@ -99,6 +101,21 @@ def _field(field: Field, rows: list[dict[str, Any]]) -> Field:
     if field.default is not UNSET and not field.number:  # the wider type must hold the default too
         wider = widened(wider, [field.default])
     return replace(field, type=wider)
+
+
+def _union(union: Type, values: list[Any]) -> Type:
+    """Widen each branch for the values that name it, as those of `Codec.read_branches` do."""
+    tagged = [value for value in values if type(value) is tuple]
+    parts = []
+    for name, part in zip(branch_names(union), union.parts, strict=True):
+        tags = (name, part.name or part.wire)
+        wider = widened(part, (value for tag, value in tagged if tag in tags))
+        if wider.kind != part.kind:
+            wider = replace(wider, name=part.name or part.kind)  # the branch's column keeps its name
+        parts.append(wider)
+    if all(new is old for new, old in zip(parts, union.parts, strict=True)):
+        return union
+    return replace(union, parts=tuple(parts))
 
 
 def _collection(type_: Type, elements: Iterable[Any]) -> Type:
