@@ -12,9 +12,10 @@ from ottla._columns.records import record_batch
 from ottla._native import RecordSlice
 from ottla._schemas.formats.avro_codec import AvroCodec
 from ottla._schemas.formats.codec import Codec
+from ottla._schemas.formats.json_codec import JsonCodec
 from ottla._schemas.registry.framing import with_id
 from ottla.sql import decoded
-from ottla.sql.decoded import BadRecords, Decoding
+from ottla.sql.decoded import BadRecords, ColumnsChanged, Decoding
 
 
 class OneSchema:
@@ -88,3 +89,27 @@ def test_a_field_of_a_record_in_a_union_widens() -> None:
     payloads = [union("int").write({"x": value}) for value in ("a", {"at": -1})]
     cells = column(union({"type": "int", "logicalType": "time-millis"}), *payloads)
     assert cells == [{"string": "a", "Inner": None}, {"string": None, "Inner": {"at": "-1"}}]
+
+
+def json_schema(field: Any) -> Codec:
+    return JsonCodec({"": json.dumps({"type": "object", "properties": {"x": field, "other": {"type": "integer"}}})})
+
+
+def projected(decoding: Decoding) -> list[Any]:
+    """Read only the column `x`, as a query does."""
+    rows = decoding._rows
+    while True:
+        schema = pa.schema([rows.schema(()).field("x")])
+        try:
+            batches = rows.rows_of(decoding._records(), schema, BadRecords("raise", None, {}), lambda: True)
+            return [cell for batch in batches for cell in batch["x"].to_pylist()]
+        except ColumnsChanged as change:
+            rows = change.rows
+
+
+@pytest.mark.parametrize("constraint", [{}, {"minProperties": 1}], ids=["only-types", "constrained"])
+@pytest.mark.parametrize("rest", [b"", b',"other":1,"other":2'], ids=["native", "deferred"])
+def test_a_selected_column_has_its_undeclared_fields(constraint: dict[str, int], rest: bytes) -> None:
+    codec = json_schema({"type": "object", "properties": {"a": {"type": "integer"}}} | constraint)
+    decoding = decoding_of(codec, b'{"x":{"a":1}}', b'{"x":{"a":1,"b":2}%s}' % rest)
+    assert projected(decoding) == [{"a": 1, "b": None}, {"a": 1, "b": 2}]

@@ -8,15 +8,15 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Collection, Iterable
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 import pyarrow as pa
 import pyarrow.compute as pc
 from msgspec.structs import replace
 
 from ottla._columns.arrow import arrow_type, resolved, resolved_fields, struct_of
-from ottla._columns.builder import Builder, each_column
-from ottla._columns.cells import Budget, is_json_text, row_bytes
+from ottla._columns.builder import Builder, Column, each_column
+from ottla._columns.cells import Budget, Undeclared, is_json_text, row_bytes
 from ottla._columns.extension import grafted, nanos_fields
 from ottla._columns.groups import WriterGroup, by_writer, gathered
 from ottla._native import ColumnBuffers
@@ -35,7 +35,7 @@ from ottla._schemas.resolution import (
     unnumbered,
 )
 from ottla._schemas.types import ANY, Field, Type, branch_names
-from ottla._schemas.values import EXPANDED_BYTES_MAX, Mismatch
+from ottla._schemas.values import EXPANDED_BYTES_MAX, Mismatch, exact_json
 
 log = logging.getLogger("ottla.client.decoders")
 
@@ -56,7 +56,7 @@ def decode(
         reader: The type to resolve the values to.
         columns: The names of the only columns to return. The other fields are skipped, unless a JSON Schema needs them
             to be validated.
-        strict: A field of JSON that both types lack is an error.
+        strict: A field of JSON that both types lack is an error. With only some columns, that applies within them.
 
     Raises:
         ValueError: A payload is invalid or does not fit, or the columns would be too large for one batch.
@@ -103,6 +103,10 @@ class _Decoder(NamedTuple):
             _report(codec.format, buffers)
         return self._resolved(array, wanted)
 
+    @property
+    def _is_projection(self) -> bool:
+        return len(self.row.fields) < len(row_type(self.reader).fields)
+
     def _is_row(self, wanted: Type) -> bool:
         return wanted.kind == "record" and has_columns(self.reader)
 
@@ -137,7 +141,9 @@ class _Decoder(NamedTuple):
             codec is not None and codec.has_only_types and group.writer == self.reader and has_columns(self.reader)
         )
         wanted = self._json_fields(group.writer, has_schema=codec is not None, is_whole=may_show_validity)
-        builder = Builder(reader=None, budget=self.budget, is_strict=self.is_strict, is_exact=may_show_validity)
+        # A strict builder would take the fields that a projection skips for undeclared ones.
+        is_strict = self.is_strict and not self._is_projection
+        builder = Builder(reader=None, budget=self.budget, is_strict=is_strict, is_exact=may_show_validity)
         column = builder.row(wanted) if self._is_row(wanted) else builder.column(wanted)
         buffers = builder.fill(column, group)
         has_doubts = not may_show_validity or any(
@@ -146,10 +152,23 @@ class _Decoder(NamedTuple):
         if has_doubts:
             _validate(codec, group.payloads)  # first, so that an invalid value is not reported as one that does not fit
         array = builder.array(column, buffers)
+        if self.is_strict and self._is_projection and self._is_row(wanted):
+            self._check_projection(column, buffers, group.payloads)
         if not has_doubts and not _shows_validity(array, wanted):
             _validate(codec, group.payloads)
         _report("JSON", buffers)
         return wanted, array
+
+    def _check_projection(self, row: Column, buffers: ColumnBuffers, payloads: pa.BinaryArray) -> None:
+        """Raise `Undeclared` if a wanted column has dropped a field. The payloads are parsed only if one may have."""
+        names = {field.name for field in self.row.fields}
+        for child, child_buffers in zip(row.children, buffers.children, strict=True):
+            if child.name not in names or child.layout not in ("struct", "list", "map"):
+                continue
+            if buffers.deferred_count or any(one.has_other_fields for one in each_column(child_buffers)):
+                for value in map(exact_json, payloads.to_pylist()):
+                    if isinstance(value, dict):
+                        _check_declared(value.get(child.name), child.type, [child.name])
 
     def _json_fields(self, writer: Type, *, has_schema: bool, is_whole: bool) -> Type:
         if not has_columns(self.reader):
@@ -157,9 +176,12 @@ class _Decoder(NamedTuple):
                 return _as_stored(writer, self.reader, self.is_strict)
             return grafted(writer, self.reader)
         wanted = row_type(self.reader)
-        if not (is_whole or self.is_strict):
-            wanted = _only(wanted, [field.name for field in self.row.fields])
-        return _as_stored(row_type(writer), wanted, self.is_strict)
+        if is_whole or not self._is_projection:
+            return _as_stored(row_type(writer), wanted, self.is_strict)
+        names = [field.name for field in self.row.fields]
+        stored = _as_stored(row_type(writer), _only(wanted, names), self.is_strict)
+        # `strict` has added the writer's other fields. One that Connect has encoded is decoded as a whole.
+        return stored if _is_encoded(stored) else _only(stored, names)
 
     # Resolution
 
@@ -244,6 +266,22 @@ def _as_stored(writer: Type, reader: Type, strict: bool) -> Type:
     if strict and reader.fields:
         fields |= {field.name: Field(field.name, ANY) for field in writer.fields if field.name not in fields}
     return replace(reader, fields=tuple(fields.values()))
+
+
+def _check_declared(value: Any, type_: Type, path: list[str]) -> None:
+    """Raise `Undeclared` for a field of a JSON value that its type lacks, unless the field is null."""
+    if type_.kind in ("array", "map") and isinstance(value, list | dict):
+        for element in value.values() if isinstance(value, dict) else value:
+            _check_declared(element, type_.parts[0], path)
+    elif type_.kind == "record" and type_.fields and isinstance(value, dict):
+        types = {name: field.type for field in type_.fields for name in (field.name, *field.aliases)}
+        for name, part in value.items():
+            if name in types:
+                _check_declared(part, types[name], [*path, name])
+            elif part is not None:
+                error = Undeclared()
+                error.path = [*path, name[:100]]
+                raise error
 
 
 def _is_encoded(type_: Type) -> bool:

@@ -370,8 +370,7 @@ class Rows:
         names = {name: self._fields[name].name for name in schema.names if name in self._fields}
         columns = {}
         if names or "_value" not in schema.names:
-            strict = self._is_inferred and len(names) == len(self._fields)
-            rows = self._values(with_ids(batch), set(names.values()), strict=strict)
+            rows = self._values(with_ids(batch), set(names.values()), strict=self._is_inferred)
             columns = {name: cast(rows[field], schema.field(name)) for name, field in names.items()}
         for name in schema.names:
             if name not in columns:
