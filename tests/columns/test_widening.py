@@ -2,6 +2,7 @@
 
 import json
 from collections.abc import Iterator
+from decimal import Decimal
 from math import inf
 from typing import Any
 
@@ -113,3 +114,22 @@ def test_a_selected_column_has_its_undeclared_fields(constraint: dict[str, int],
     codec = json_schema({"type": "object", "properties": {"a": {"type": "integer"}}} | constraint)
     decoding = decoding_of(codec, b'{"x":{"a":1}}', b'{"x":{"a":1,"b":2}%s}' % rest)
     assert projected(decoding) == [{"a": 1, "b": None}, {"a": 1, "b": 2}]
+
+
+NUMBERS = {
+    "number": json_schema({"type": "number"}),
+    "undeclared": JsonCodec({"": '{"properties":{"a":{}}}'}),
+    "plain": None,
+}
+
+
+@pytest.mark.parametrize("schema", NUMBERS)
+@pytest.mark.parametrize("text", ["3.14159265358979323846", "1e-400", "1e400", "-1e999999999", "1.2345e-323"])
+def test_a_number_that_a_double_would_round_is_kept(schema: str, text: str) -> None:
+    assert list(map(Decimal, column(NUMBERS[schema], *objects("0.5", text)))) == [Decimal("0.5"), Decimal(text)]
+
+
+@pytest.mark.parametrize("schema", NUMBERS)
+def test_a_printed_double_stays_a_double(schema: str) -> None:
+    texts = ["0.5", "0.10000000000000001", "5e-324", "4.9406564584124654e-324", "0.10000000000000000000", "1e300"]
+    assert column(NUMBERS[schema], *objects(*texts)) == list(map(float, texts))

@@ -92,12 +92,15 @@ def _kind_of_scalar(arrow: pa.DataType) -> Kind:
     return "long" if pa.types.is_integer(arrow) else "string"
 
 
-def array_of(values: Iterable[Any], type_: Type, budget: Budget | None = None, *, strict: bool = False) -> pa.Array:
+def array_of(
+    values: Iterable[Any], type_: Type, budget: Budget | None = None, *, strict: bool = False, lossless: bool = False
+) -> pa.Array:
     """Return the column of Python values, or raise `Mismatch`. With `strict`, an unknown field is an error.
 
     A logical type takes its Python value or its stored one. A union takes `(branch name, value)`, or a bare value.
+    `Cells` describes `lossless`.
     """
-    cells = list(map(Cells(type_, budget or Budget(_BUDGET_BYTES), strict=strict), values))
+    cells = list(map(Cells(type_, budget or Budget(_BUDGET_BYTES), strict=strict, lossless=lossless), values))
     try:
         found = pa.array(cells, arrow_type(type_))
     except (ValueError, TypeError, OverflowError) as error:  # such as a lone surrogate

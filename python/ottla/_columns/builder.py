@@ -87,12 +87,14 @@ class Builder(Struct, frozen=True, kw_only=True):
         reader: The plan that reads the schema, or None for JSON.
         budget: What the columns may expand to.
         is_strict: A field of JSON that the type lacks is an error.
+        is_lossless: A value of JSON is an error if its column would hold only an approximation of it.
         is_exact: Convert JSON natively only in the form that a JSON Schema of the type requires.
     """
 
     reader: PlanReader | None
     budget: Budget
     is_strict: bool = False
+    is_lossless: bool = False
     is_exact: bool = False
 
     def row(self, record: Type) -> Column:
@@ -254,10 +256,10 @@ class Builder(Struct, frozen=True, kw_only=True):
     def _converted(self, column: Column, values: Iterable[Any]) -> _Arrays:
         if column.nanos is None:
             values = with_nanos_apart(values, column.type)
-            return _Arrays(array_of(values, column.type, self.budget, strict=self.is_strict))
+            return _Arrays(array_of(values, column.type, self.budget, strict=self.is_strict, lossless=self.is_lossless))
         fields = Field("time", column.type), Field("nanos", replace(column.nanos, name="time", logical=NANOS))
         pairs = list(with_nanos_apart(({"time": value} for value in values), Type("record", fields=fields)))
-        times = array_of((pair["time"] for pair in pairs), column.type, self.budget)
+        times = array_of((pair["time"] for pair in pairs), column.type, self.budget, lossless=self.is_lossless)
         return _Arrays(times, array_of((pair.get("nanos") for pair in pairs), column.nanos, self.budget))
 
 

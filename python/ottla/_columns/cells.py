@@ -20,6 +20,7 @@ from ottla._schemas.values import (
     Converter,
     Mismatch,
     TooFine,
+    fits_double,
     json_text,
     key_text,
     of_class,
@@ -89,17 +90,27 @@ class Budget:
 
 
 class Cells(Converter):
-    """Takes a value in its Python, JSON or stored form. A missing field has its default, or is null."""
+    """Takes a value in its Python, JSON or stored form. A missing field has its default, or is null.
 
-    def __init__(self, type_: Type, budget: Budget, *, strict: bool = False) -> None:
+    With `lossless`, a value of JSON is a `Mismatch` if its column would hold only an approximation of it.
+    """
+
+    def __init__(self, type_: Type, budget: Budget, *, strict: bool = False, lossless: bool = False) -> None:
         self._budget, self._strict = budget, strict
+        self._lossless = lossless
         super().__init__(type_)
 
     def _allows_null(self, type_: Type) -> bool:
         return True
 
     def _build(self, type_: Type) -> Convert:
-        return super()._build(logical_type(type_))
+        convert = super()._build(logical_type(type_))
+        # A binary format or one of Connect's logical types prescribes what a value means, and cannot widen for JSON.
+        if not self._lossless or type_.wire or type_.is_connect or logical_type(type_) is not type_:
+            return convert
+        if type_.kind in ("double", "float"):
+            return lambda value: convert(_unrounded(value))
+        return convert
 
     def _not_null(self, type_: Type) -> Convert:
         if is_json_text(type_):
@@ -169,6 +180,12 @@ class Cells(Converter):
             return found
 
         return convert
+
+
+def _unrounded(value: Any) -> Any:
+    if type(value) is Decimal and not fits_double(value):
+        raise Mismatch(f"is {value!s:.100}, which a double would round")
+    return value
 
 
 def _is_own(value: Any, branch: Type) -> bool:

@@ -47,6 +47,7 @@ def decode(
     *,
     columns: Collection[str] | None = None,
     strict: bool = False,
+    lossless: bool = False,
 ) -> pa.RecordBatch:
     """Return a row for each payload, with the fields of `row_type(reader)`.
 
@@ -57,6 +58,8 @@ def decode(
         columns: The names of the only columns to return. The other fields are skipped, unless a JSON Schema needs them
             to be validated.
         strict: A field of JSON that both types lack is an error. With only some columns, that applies within them.
+        lossless: A value of JSON is an error if its column would hold only an approximation of it. This is for callers
+            that can widen the column.
 
     Raises:
         ValueError: A payload is invalid or does not fit, or the columns would be too large for one batch.
@@ -66,7 +69,7 @@ def decode(
     row = row_type(reader)
     if columns is not None:
         row = replace(row, fields=tuple(field for field in row.fields if field.name in columns))
-    decoder = _Decoder(reader, row, Budget(EXPANDED_BYTES_MAX + 16 * payloads.nbytes), strict)
+    decoder = _Decoder(reader, row, Budget(EXPANDED_BYTES_MAX + 16 * payloads.nbytes), strict, lossless)
     decoder.budget.spend(len(payloads) * row_bytes(row))
     schema = codec if isinstance(codec, Codec) else None
     parts = [(group.positions, decoder.rows(schema, group)) for group in by_writer(codec or reader, payloads)]
@@ -90,6 +93,7 @@ class _Decoder(NamedTuple):
     row: Type
     budget: Budget
     is_strict: bool
+    is_lossless: bool
 
     def rows(self, codec: Codec | None, group: WriterGroup) -> pa.StructArray:
         if codec is None or codec.format == "JSON":
@@ -143,7 +147,13 @@ class _Decoder(NamedTuple):
         wanted = self._json_fields(group.writer, has_schema=codec is not None, is_whole=may_show_validity)
         # A strict builder would take the fields that a projection skips for undeclared ones.
         is_strict = self.is_strict and not self._is_projection
-        builder = Builder(reader=None, budget=self.budget, is_strict=is_strict, is_exact=may_show_validity)
+        builder = Builder(
+            reader=None,
+            budget=self.budget,
+            is_strict=is_strict,
+            is_lossless=self.is_lossless,
+            is_exact=may_show_validity,
+        )
         column = builder.row(wanted) if self._is_row(wanted) else builder.column(wanted)
         buffers = builder.fill(column, group)
         has_doubts = not may_show_validity or any(

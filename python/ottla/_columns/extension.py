@@ -66,8 +66,8 @@ def _settled(type_: Type) -> Type | None:
         return Type("record", True, fields=fields) if fields else ANY
     if type_.kind == "array":
         return Type("array", True, parts=(_settled(type_.parts[0]) or ANY,))
-    if type_.kind == "decimal" and type_.scale:
-        return Type("double", True)
+    if type_.kind == "decimal" and type_.scale:  # a fraction that a double would round
+        return ANY
     return None if type_.kind == "null" else replace(type_, nullable=True)
 
 

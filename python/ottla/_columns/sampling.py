@@ -13,9 +13,9 @@ from ottla._columns.cells import Budget
 from ottla._columns.extension import extended, has_clocks
 from ottla._columns.groups import WriterGroup, by_writer
 from ottla._columns.widening import can_widen, may_need_widening, widened
-from ottla._common.fast_json import loads
 from ottla._schemas.formats.codec import Codec
 from ottla._schemas.types import Type
+from ottla._schemas.values import unrounded_json
 
 
 def sampled(codec: Codec | Type, payloads: pa.BinaryArray) -> list[Type]:
@@ -29,9 +29,9 @@ def sampled(codec: Codec | Type, payloads: pa.BinaryArray) -> list[Type]:
 def _holding(codec: Codec | Type, group: WriterGroup) -> Type:
     writer, payloads = group.writer, group.payloads
     if isinstance(codec, Type):
-        return _extended_if_valid(writer, _read_valid(loads, payloads), undeclared=False)
+        return _extended_if_valid(writer, _read_valid(unrounded_json, payloads), undeclared=False)
     if codec.format == "JSON":
-        values = _read_valid(loads, payloads)
+        values = _read_valid(unrounded_json, payloads)
         wider = writer if widened(writer, values) is writer else _widened_for_valid(writer, codec, payloads)
         return _extended_if_valid(wider, values, undeclared=True)
     if not (has_clocks(writer) or can_widen(writer) or may_need_widening(writer)):
@@ -54,13 +54,15 @@ def _fit_natively(codec: Codec, group: WriterGroup) -> bool:
 
 def widened_for_json(type_: Type, codec: Codec, payloads: pa.BinaryArray) -> Type:
     """Widen a type for the payloads that their JSON Schema accepts. An invalid one must not change a column."""
-    if widened(type_, _read_valid(loads, payloads)) is type_:
+    if widened(type_, _read_valid(unrounded_json, payloads)) is type_:
         return type_
     return _widened_for_valid(type_, codec, payloads)
 
 
 def _widened_for_valid(type_: Type, codec: Codec, payloads: pa.BinaryArray) -> Type:
-    return widened(type_, [loads(payload) for payload in payloads.to_pylist() if _if_valid(codec.read, payload)])
+    return widened(
+        type_, [unrounded_json(payload) for payload in payloads.to_pylist() if _if_valid(codec.read, payload)]
+    )
 
 
 def _read_valid(read: Callable[[bytes], Any], payloads: pa.BinaryArray) -> list[Any]:

@@ -18,7 +18,7 @@ from ottla._columns.cells import Budget, Cells, is_json_text
 from ottla._schemas.logical import LOGICAL, logical_type
 from ottla._schemas.resolution import is_tagged
 from ottla._schemas.types import ANY, TIMES, Field, Type, branch_names
-from ottla._schemas.values import EXACT_MAX, Mismatch, TooFine
+from ottla._schemas.values import EXACT_MAX, Mismatch, TooFine, fits_double
 
 WIDENED: Final = "widened"
 """The `logical` of a type that has replaced a declared one."""
@@ -163,10 +163,14 @@ def _is_whole(number: Any) -> bool:
     """A large float is not whole in this sense: its digits after the 17th were never written."""
     if type(number) is float and not abs(number) <= EXACT_MAX:
         return False
+    if type(number) is Decimal and not (number.is_finite() and number.adjusted() < 38):
+        return False  # no column of integers holds it, and its exponent may be too large to expand
     return bool(number == int(number))
 
 
 def _is_exact_as_double(number: Any) -> bool:
+    if type(number) is Decimal:
+        return fits_double(number)
     return type(number) is float or (abs(number) < 1e308 and float(number) == number)
 
 

@@ -6,6 +6,7 @@ import base64
 import json
 import re
 import reprlib
+import sys
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from datetime import date, datetime, time
@@ -25,6 +26,7 @@ EXPANDED_BYTES_MAX: Final = 64 << 20
 """The limit for one value as JSON or as a row. A schema's names, symbols and defaults take no bytes in a record."""
 EXACT_MAX: Final = 2**53
 """A double holds all integers up to this one."""
+_DOUBLE_DIGITS_MAX: Final = 17
 _RANGES: Final = {"int": range(-(2**31), 2**31), "long": range(-(2**63), 2**63), "unsigned": range(2**64)}
 _SPELLED_OUT: Final = range(-76, -6)
 """The magnitudes of decimals that `str` writes with an exponent, as in `0E-9`, although a column can hold them."""
@@ -173,6 +175,39 @@ def exact_json(data: bytes) -> Any:
             return _decode_exactly(data)
         except msgspec.DecodeError:  # such as NaN
             return json.loads(data, parse_float=Decimal)
+    except (ValueError, ArithmeticError, RecursionError) as error:
+        raise ValueError(f"the value is not JSON: {error}") from None
+
+
+def fits_double(number: Decimal) -> bool:
+    """Return whether a number is a double as a program prints it, which never takes more than 17 digits."""
+    double = float(number)
+    if not number.is_finite() or double == number:
+        return True
+    if not isfinite(double):
+        return False
+    if abs(double) < sys.float_info.min:  # a subnormal double has fewer digits
+        return number in (Decimal(repr(double)), Decimal(f"{double:.17g}"))
+    return not any(number.as_tuple().digits[_DOUBLE_DIGITS_MAX:])
+
+
+def _double_or_decimal(text: str) -> float | Decimal:
+    if len(text) <= _DOUBLE_DIGITS_MAX and "e" not in text.lower():
+        return float(text)
+    number = Decimal(text)
+    return float(text) if fits_double(number) else number
+
+
+_decode_unrounded: Final = msgspec.json.Decoder(float_hook=_double_or_decimal).decode
+
+
+def unrounded_json(data: bytes) -> Any:
+    """Parse JSON, or raise `ValueError`. A fraction is a `float` if `fits_double` holds, or else a `Decimal`."""
+    try:
+        try:
+            return _decode_unrounded(data)
+        except msgspec.DecodeError:  # such as NaN
+            return json.loads(data, parse_float=_double_or_decimal)
     except (ValueError, ArithmeticError, RecursionError) as error:
         raise ValueError(f"the value is not JSON: {error}") from None
 

@@ -7,7 +7,6 @@ from collections import deque
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping
 from contextlib import ExitStack, closing, suppress
 from copy import copy
-from decimal import Decimal
 from functools import cached_property, lru_cache, reduce
 from itertools import islice
 from math import inf
@@ -31,7 +30,6 @@ from ottla._columns.marks import Whole, marked_field, with_source
 from ottla._columns.records import record_batch
 from ottla._columns.sampling import sampled, widened_for_json
 from ottla._columns.widening import may_need_widening
-from ottla._common import fast_json
 from ottla._native import ConsumerRecord, RecordSlice
 from ottla._schemas.formats.codec import Codec
 from ottla._schemas.formats.json_types import type_of_envelope
@@ -42,7 +40,7 @@ from ottla._schemas.registry.pending import RegistryUnavailable
 from ottla._schemas.registry.subjects import subject_for
 from ottla._schemas.resolution import branch_for, branches_of, flattened, has_columns, merged, row_type
 from ottla._schemas.types import ANY, NODES_MAX, NULL, Type
-from ottla._schemas.values import EXPANDED_BYTES_MAX, Mismatch, TooFine, exact_json, to_text, width_of
+from ottla._schemas.values import EXPANDED_BYTES_MAX, Mismatch, TooFine, exact_json, to_text, unrounded_json, width_of
 from ottla.client._consumer.decoding import DecodeError, OnDecodeError, dead_letter_headers
 from ottla.client._network.signal import block
 from ottla.client._producer.dead_letters import write_dead_letter
@@ -73,13 +71,7 @@ class _Envelope(msgspec.Struct, forbid_unknown_fields=True):
     payload: msgspec.Raw
 
 
-def _number(text: str) -> float | Decimal:
-    """A double never needs more than 17 digits."""
-    return float(text) if len(text.lower().partition("e")[0].replace(".", "").strip("-0")) <= 17 else Decimal(text)
-
-
 _envelope: Final = msgspec.json.Decoder(_Envelope).decode
-_sampled_json: Final = msgspec.json.Decoder(float_hook=_number).decode
 
 
 class ColumnsChanged(Exception):
@@ -370,22 +362,26 @@ class Rows:
         names = {name: self._fields[name].name for name in schema.names if name in self._fields}
         columns = {}
         if names or "_value" not in schema.names:
-            rows = self._values(with_ids(batch), set(names.values()), strict=self._is_inferred)
+            rows = self._values(with_ids(batch), set(names.values()))
             columns = {name: cast(rows[field], schema.field(name)) for name, field in names.items()}
         for name in schema.names:
             if name not in columns:
                 columns[name] = self._keys(batch) if name == "_key" else batch[(METADATA | RAW)[name]]
         return pa.record_batch([columns[name] for name in schema.names], schema=schema)
 
-    def _values(self, values: Any, names: set[str], *, strict: bool) -> Any:
+    def _values(self, values: Any, names: set[str]) -> Any:
         """Return the columns of these fields, by name."""
         is_plain = self._schemas is None or self._decode_plain is _decode_whole
         parts = []
         for schema_id, positions, payloads in [(None, None, values)] if is_plain else by_schema(values):
-            if schema_id is None or self._schemas is None:
-                rows = self._decode_plain(payloads, self._type, columns=names)
+            if schema_id is not None and self._schemas is not None:
+                codec = self._codec(schema_id)
+                lossless = self._is_inferred and not codec.has_connect_types
+                rows = decode(codec, payloads, self._type, columns=names, strict=self._is_inferred, lossless=lossless)
+            elif self._decode_plain is _decode_objects:
+                rows = _decode_objects(payloads, self._type, columns=names, lossless=self._is_inferred)
             else:
-                rows = decode(self._codec(schema_id), payloads, self._type, columns=names, strict=strict)
+                rows = self._decode_plain(payloads, self._type, columns=names)
             parts.append((positions, rows))
         return _gathered(parts, len(values), self._type, names)
 
@@ -519,13 +515,6 @@ def _without_nulls(type_: Type) -> Type:
     return ANY if type_.kind == "null" else replace(type_, fields=fields, parts=tuple(map(_without_nulls, type_.parts)))
 
 
-def _json(value: bytes) -> Any:
-    try:
-        return _sampled_json(value)
-    except msgspec.DecodeError:
-        return fast_json.loads(value)
-
-
 def _split_envelope(value: bytes) -> tuple[bytes, bytes] | None:
     with suppress(msgspec.DecodeError, RecursionError):
         if (schema := bytes((found := _envelope(value)).schema)).startswith(b"{") and b'"type"' in schema:
@@ -560,14 +549,14 @@ def _decode_envelopes(values: Any, reader: Type, *, columns: Any = None) -> Any:
 
 
 def _if_object(data: bytes) -> list[dict[str, Any]]:
-    with suppress(ValueError, ArithmeticError, RecursionError):
-        if isinstance(found := _json(data), dict):
+    with suppress(ValueError):
+        if isinstance(found := unrounded_json(data), dict):
             return [found]
     return []
 
 
-def _decode_objects(values: Any, reader: Type, *, columns: Any = None) -> Any:
-    return decode(None, values, reader, columns=columns)
+def _decode_objects(values: Any, reader: Type, *, columns: Any = None, lossless: bool = False) -> Any:
+    return decode(None, values, reader, columns=columns, lossless=lossless)
 
 
 def _decode_whole(values: Any, reader: Type, **_: Any) -> Any:

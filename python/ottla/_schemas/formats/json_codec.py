@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import base64
 import json
+import sys
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from decimal import Decimal
@@ -23,7 +24,7 @@ from ottla._schemas.formats.json_types import CONTENT_ENCODING, type_of_json_sch
 from ottla._schemas.formats.plan import PLAIN, Source
 from ottla._schemas.logical import nanoseconds_of
 from ottla._schemas.types import Type, unscaled
-from ottla._schemas.values import Converter, Mismatch, from_json, is_finite, mapped
+from ottla._schemas.values import Converter, Mismatch, from_json, is_finite, mapped, unrounded_json
 
 DEPTH_MAX: Final = 100
 SUBSCHEMAS_MAX: Final = 20_000
@@ -195,7 +196,15 @@ class JsonCodec(Codec):
         """Like `read`, but Connect's logical types stay as they are stored."""
         payload = data[start:]
         try:
-            return self._checked(payload, fast_json.loads(payload))
+            value = fast_json.loads(payload)
+            try:
+                return self._checked(payload, value)
+            except ValueError:
+                if is_finite(value):
+                    raise
+            # The validator takes an infinite float for null. A number such as 1e400 is valid, unlike `Infinity`.
+            self._checked(payload, json.loads(payload, parse_float=_nearest_finite))
+            return unrounded_json(payload)
         except Exception as error:  # the libraries raise many kinds of errors for malformed data
             raise _mismatch("the bytes do not match their", error) from None
 
@@ -259,6 +268,10 @@ class JsonCodec(Codec):
 
     def _encode(self, value: Any) -> bytes:
         return _encode(mapped(value, self.type, _to_connect) if self.has_connect_types else value)
+
+
+def _nearest_finite(text: str) -> float:
+    return max(-sys.float_info.max, min(float(text), sys.float_info.max))
 
 
 def _has_optional_number(type_: Type, *, nullable: bool = False) -> bool:
