@@ -133,3 +133,19 @@ def test_a_number_that_a_double_would_round_is_kept(schema: str, text: str) -> N
 def test_a_printed_double_stays_a_double(schema: str) -> None:
     texts = ["0.5", "0.10000000000000001", "5e-324", "4.9406564584124654e-324", "0.10000000000000000000", "1e300"]
     assert column(NUMBERS[schema], *objects(*texts)) == list(map(float, texts))
+
+
+@pytest.mark.parametrize(
+    ("format_", "regular", "other"),
+    [
+        ("date", "2026-01-02", "infinity"),
+        ("date", "2026-01-02", "2026-W01-5"),
+        ("date-time", "2026-01-02T03:04:05Z", "2026-01-02"),
+        ("date-time", "2026-01-02T03:04:05Z", "20260102"),
+        ("date-time", "2026-01-02T03:04:05Z", "-infinity"),
+        ("time", "03:04:05Z", "03"),
+    ],
+)
+def test_text_in_another_form_than_its_format_stays_as_written(format_: str, regular: str, other: str) -> None:
+    codec = json_schema({"type": "string", "format": format_})
+    assert column(codec, *objects(f'"{regular}"', f'"{other}"')) == [regular, other]

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
 from contextlib import suppress
 from datetime import date, datetime, time
@@ -38,6 +39,15 @@ _CLASSES: Final[Mapping[type, tuple[str, ...]]] = {
     str: ("enum", "string"),
     UUID: ("uuid",),
 }
+_DATE: Final = r"\d{4}-\d\d-\d\d"
+_CLOCK: Final = r"\d\d:\d\d(:\d\d([.,]\d+)?)?([Zz]|[+-]\d\d(:?\d\d)?)?"
+_TIME_SHAPES: Final = {
+    "date": re.compile(_DATE),
+    "local-timestamp": re.compile(f"{_DATE}[Tt ]{_CLOCK}"),
+    "time": re.compile(_CLOCK),
+    "timestamp": re.compile(f"{_DATE}[Tt ]{_CLOCK}"),
+}
+"""RFC 3339, and what common writers make of it: Python omits the offset, and Java its colon or zero seconds."""
 _BYTES: Final = Converter(Type("bytes"))
 
 
@@ -110,6 +120,8 @@ class Cells(Converter):
             return convert
         if type_.kind in ("double", "float"):
             return lambda value: convert(_unrounded(value))
+        if type_.kind in TIMES:
+            return lambda value: convert(_time_text(value, type_.kind))
         return convert
 
     def _not_null(self, type_: Type) -> Convert:
@@ -185,6 +197,13 @@ class Cells(Converter):
 def _unrounded(value: Any) -> Any:
     if type(value) is Decimal and not fits_double(value):
         raise Mismatch(f"is {value!s:.100}, which a double would round")
+    return value
+
+
+def _time_text(value: Any, kind: str) -> Any:
+    """Reject what would only become a time by a guess, such as a number, "infinity", or a date for a timestamp."""
+    if type(value) is int or (type(value) is str and not _TIME_SHAPES[kind].fullmatch(value)):
+        raise Mismatch(f"is {value!r:.100}, which is not a {kind} in the form of RFC 3339")
     return value
 
 

@@ -175,7 +175,7 @@ def _is_exact_as_double(number: Any) -> bool:
 
 
 def _fit(type_: Type, values: list[Any]) -> bool:
-    convert = Cells(type_, Budget())
+    convert = Cells(type_, Budget(), lossless=True)
     for value in values:
         try:
             convert(value)
