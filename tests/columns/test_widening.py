@@ -149,3 +149,10 @@ def test_a_printed_double_stays_a_double(schema: str) -> None:
 def test_text_in_another_form_than_its_format_stays_as_written(format_: str, regular: str, other: str) -> None:
     codec = json_schema({"type": "string", "format": format_})
     assert column(codec, *objects(f'"{regular}"', f'"{other}"')) == [regular, other]
+
+
+@pytest.mark.parametrize(("text", "cell"), [(b"[1]", [1]), (b"5", 5), (b'"a"', "a")])
+def test_a_value_among_objects_is_the_column_value(text: bytes, cell: Any) -> None:
+    payloads = [*objects("1", "2"), text]
+    assert column(None, *payloads) == [1, 2, None]
+    assert column(None, *payloads, name="value") == [None, None, cell]

@@ -207,7 +207,10 @@ class Rows:
         if 2 * len(envelopes) >= len(values) > 0:
             return _merged(map(_envelope_type, dict.fromkeys(envelopes))), _decode_envelopes
         if 2 * len(objects) >= len(values) > 0:
-            return _without_nulls(inferred(objects)), _decode_objects
+            row = inferred(objects)
+            if has_columns(row) and len(objects) < len(values):
+                row = inferred(_other_rows(values), row)
+            return _without_nulls(row), _decode_objects
         is_text = not _are_framed(values) and all(value.decode(errors="replace").encode() == value for value in values)
         return Type("string" if is_text else "bytes"), _decode_whole
 
@@ -225,7 +228,9 @@ class Rows:
                     groups += [(self._codec(schema_id), payloads)] if schema_id is not None else []
         before = self._type
         if self._decode_plain is _decode_objects:
-            objects = (value for data in values for value in _if_object(data))
+            objects = [value for data in values for value in _if_object(data)]
+            if has_columns(self._type):
+                objects += _other_rows(values)
             if (wider := _without_nulls(inferred(objects, self._type))).kind == "record":
                 self._type = wider
         for group in groups:
@@ -555,8 +560,27 @@ def _if_object(data: bytes) -> list[dict[str, Any]]:
     return []
 
 
+def _if_other_value(data: bytes) -> list[Any]:
+    """Return the value of valid JSON that is neither an object nor null."""
+    with suppress(ValueError):
+        if not data.startswith(b"{") and not isinstance(found := unrounded_json(data), dict | None):
+            return [found]
+    return []
+
+
+def _other_rows(values: list[bytes]) -> list[dict[str, Any]]:
+    """Among objects, any other value is the column `value`, as in the sinks."""
+    return [{"value": value} for data in values for value in _if_other_value(data)]
+
+
 def _decode_objects(values: Any, reader: Type, *, columns: Any = None, lossless: bool = False) -> Any:
-    return decode(None, values, reader, columns=columns, lossless=lossless)
+    try:
+        return decode(None, values, reader, columns=columns, lossless=lossless)
+    except Mismatch as error:
+        if error.path or not any(field.name == "value" for field in reader.fields):
+            raise
+    wrapped = [b'{"value":%s}' % data if data and _if_other_value(data) else data for data in values.to_pylist()]
+    return decode(None, pa.array(wrapped, pa.binary()), reader, columns=columns, lossless=lossless)
 
 
 def _decode_whole(values: Any, reader: Type, **_: Any) -> Any:
