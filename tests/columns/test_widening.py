@@ -156,3 +156,14 @@ def test_a_value_among_objects_is_the_column_value(text: bytes, cell: Any) -> No
     payloads = [*objects("1", "2"), text]
     assert column(None, *payloads) == [1, 2, None]
     assert column(None, *payloads, name="value") == [None, None, cell]
+
+
+@pytest.mark.parametrize("codec", [None, json_schema({"type": "string", "minLength": 1})], ids=["plain", "schema"])
+def test_a_lone_surrogate_keeps_its_escape(codec: Codec | None) -> None:
+    assert column(codec, *objects('"a"', r'"é\ud83d"')) == ["a", r'"é\ud83d"']
+
+
+def test_a_lone_surrogate_in_a_key_keeps_its_escape() -> None:
+    codec = json_schema({"type": "object", "additionalProperties": {"type": "integer"}})
+    texts = ['{"a":1}', r'{"\ud83d":2}']
+    assert column(codec, *objects(*texts)) == texts

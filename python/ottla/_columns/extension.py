@@ -40,7 +40,7 @@ def extended(type_: Type, values: Iterable[Any], *, undeclared: bool = False, na
     names = dict.fromkeys(name for one in rows for name, part in one.items() if part is not None) if undeclared else ()
     for name in islice((name for name in names if name not in fields or fields[name].is_inferred), FIELDS_MAX):
         known = fields[name].type if name in fields else NULL
-        found = _settled(inferred((one.get(name) for one in rows), known))
+        found = _settled(inferred((one.get(name) for one in rows), known, escapes=True))
         fields[name] = Field(name, found, is_inferred=True) if found else fields.get(name, Field(name, NULL))
     found = _with_nanos(replace(row, fields=tuple(f for f in fields.values() if f.type != NULL)), added)
     return type_ if found == row else found

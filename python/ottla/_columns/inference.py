@@ -10,7 +10,7 @@ from typing import Any, Final
 
 from ottla._schemas.resolution import EXACT, merged
 from ottla._schemas.types import ANY, NULL, US, Expansion, Field, Kind, Type
-from ottla._schemas.values import EXACT_MAX, Mismatch
+from ottla._schemas.values import EXACT_MAX, Mismatch, has_surrogate
 
 FIELDS_MAX: Final = 1000
 """An object with more names has data as its keys."""
@@ -25,19 +25,21 @@ _KINDS: Final[Mapping[type, Kind]] = {
 }
 
 
-def inferred(values: Iterable[Any], known: Type = NULL, *, strict: bool = False) -> Type:
+def inferred(values: Iterable[Any], known: Type = NULL, *, strict: bool = False, escapes: bool = False) -> Type:
     """Return a type that holds these values and those of `known`, without changing any. It may be `known` itself.
 
     A part that was null in all values has the kind `null`. Values that have no common type, such as 9007199254740993
     and 0.5, become JSON text. With `strict` they raise `Mismatch` instead, unless that part of `known` is JSON text.
+    With `escapes`, text that has a lone surrogate becomes JSON text, which can hold its escape.
     """
-    return merged(known, _Inference(strict=strict).of_values(values, known, 0), strict=strict)
+    return merged(known, _Inference(strict=strict, escapes=escapes).of_values(values, known, 0), strict=strict)
 
 
 class _Inference:
     """The methods take the part of the known type that corresponds to their values, and the depth of that part."""
 
-    def __init__(self, *, strict: bool) -> None:
+    def __init__(self, *, strict: bool, escapes: bool) -> None:
+        self._escapes = escapes
         self._strict = strict
         self._expansion = Expansion()
 
@@ -62,6 +64,8 @@ class _Inference:
 
     def _of_one_class(self, values: list[Any], known: Type, depth: int) -> Type:
         first = values[0]
+        if self._escapes and type(first) is str and any(map(has_surrogate, values)):
+            return self._untyped("has a lone surrogate, which a column of text cannot hold")
         if type(first) in _KINDS:
             return Type(_KINDS[type(first)], unit_ns=US)
         if isinstance(first, int):
@@ -81,6 +85,8 @@ class _Inference:
             for name, value in entries.items():
                 by_name.setdefault(name, []).append(value)
         if not all(isinstance(name, str) for name in by_name):
+            return ANY
+        if self._escapes and any(map(has_surrogate, by_name)):
             return ANY
         if len(by_name) > FIELDS_MAX and not self._strict:
             return ANY

@@ -18,7 +18,7 @@ from ottla._columns.cells import Budget, Cells, is_json_text
 from ottla._schemas.logical import LOGICAL, logical_type
 from ottla._schemas.resolution import is_tagged
 from ottla._schemas.types import ANY, TIMES, Field, Type, branch_names
-from ottla._schemas.values import EXACT_MAX, Mismatch, TooFine, fits_double
+from ottla._schemas.values import EXACT_MAX, Mismatch, TooFine, fits_double, has_surrogate
 
 WIDENED: Final = "widened"
 """The `logical` of a type that has replaced a declared one."""
@@ -48,7 +48,9 @@ def widened(type_: Type, values: Iterable[Any]) -> Type:
         case "array":
             return _collection(type_, chain.from_iterable(present)) if _are_all(present, list) else _JSON_TEXT
         case "map":
-            return _collection(type_, _entries(present)) if _are_all(present, dict) else _JSON_TEXT
+            if not _are_all(present, dict) or _have_surrogates(chain.from_iterable(present)):
+                return _JSON_TEXT
+            return _collection(type_, _entries(present))
     if type_.wire:
         return _of_binary_format(type_, present)
     return _of_json(type_, present)
@@ -78,6 +80,10 @@ def _is_stored_by_connect(type_: Type) -> bool:
 
 def _are_all(values: list[Any], kind: type) -> bool:
     return all(isinstance(value, kind) for value in values)
+
+
+def _have_surrogates(values: Iterable[Any]) -> bool:
+    return any(isinstance(value, str) and has_surrogate(value) for value in values)
 
 
 def _entries(maps: list[dict[Any, Any]]) -> Iterable[Any]:
@@ -131,6 +137,8 @@ def _of_binary_format(type_: Type, values: list[Any]) -> Type:
 
 
 def _of_json(type_: Type, values: list[Any]) -> Type:
+    if _have_surrogates(values):
+        return _JSON_TEXT
     if type_.kind in _PLAIN_CLASSES:
         return type_ if _are_all(values, _PLAIN_CLASSES[type_.kind]) else _JSON_TEXT
     if all(map(is_number, values)):

@@ -33,6 +33,7 @@ _SPELLED_OUT: Final = range(-76, -6)
 _encode: Final = msgspec.json.Encoder(decimal_format="number", enc_hook=str).encode
 _decode_exactly: Final = msgspec.json.Decoder(float_hook=Decimal).decode
 _check_json: Final = msgspec.json.Decoder(msgspec.Raw).decode
+SURROGATE: Final = re.compile(r"[\ud800-\udfff]")
 _JSON_START: Final = re.compile(r'\s*(?:[-\d"{[]|true|false|null)')
 
 
@@ -102,6 +103,22 @@ def to_json(value: Any) -> bytes:
         raise ValueError("the value is nested too deeply") from None
 
 
+def has_surrogate(text: str) -> bool:
+    """Return whether a text has half of a surrogate pair. JSON can escape one, but UTF-8 has no encoding for it."""
+    return not text.isascii() and SURROGATE.search(text) is not None
+
+
+def _escaped(value: Any) -> bytes:
+    """Write JSON that has lone surrogates, which msgspec rejects."""
+    if isinstance(value, str):
+        return json.dumps(value, ensure_ascii=False).encode(errors="backslashreplace")
+    if isinstance(value, dict):
+        return b"{%s}" % b",".join(_escaped(key) + b":" + _escaped(part) for key, part in value.items())
+    if isinstance(value, list):
+        return b"[%s]" % b",".join(map(_escaped, value))
+    return _encode(value)
+
+
 def _plain(value: Any) -> Any:
     if type(value) is Branch:
         return {value.name: _plain(dict(value))}
@@ -138,10 +155,15 @@ def json_text(value: Any) -> str:
     """Return a value for a column of JSON text. May raise `ValueError`.
 
     A string has no quotes, so that it compares with other text. It keeps them if it would read as another value
-    without them, as "5" or "true" would.
+    without them, as "5" or "true" would, or if it needs the escape of a lone surrogate.
     """
+    if isinstance(value, str) and has_surrogate(value):
+        return _escaped(value).decode()
     if not isinstance(value, str):
-        text = to_json(value).decode()
+        try:
+            text = to_json(value).decode()
+        except UnicodeEncodeError:
+            return _escaped(_plain(value)).decode()
         if not text.startswith('"'):
             return text
         value = _decode_exactly(text)  # a time or bytes

@@ -207,9 +207,9 @@ class Rows:
         if 2 * len(envelopes) >= len(values) > 0:
             return _merged(map(_envelope_type, dict.fromkeys(envelopes))), _decode_envelopes
         if 2 * len(objects) >= len(values) > 0:
-            row = inferred(objects)
+            row = inferred(objects, escapes=True)
             if has_columns(row) and len(objects) < len(values):
-                row = inferred(_other_rows(values), row)
+                row = inferred(_other_rows(values), row, escapes=True)
             return _without_nulls(row), _decode_objects
         is_text = not _are_framed(values) and all(value.decode(errors="replace").encode() == value for value in values)
         return Type("string" if is_text else "bytes"), _decode_whole
@@ -231,7 +231,7 @@ class Rows:
             objects = [value for data in values for value in _if_object(data)]
             if has_columns(self._type):
                 objects += _other_rows(values)
-            if (wider := _without_nulls(inferred(objects, self._type))).kind == "record":
+            if (wider := _without_nulls(inferred(objects, self._type, escapes=True))).kind == "record":
                 self._type = wider
         for group in groups:
             with suppress(ValueError):

@@ -24,7 +24,7 @@ from ottla._schemas.formats.json_types import CONTENT_ENCODING, type_of_json_sch
 from ottla._schemas.formats.plan import PLAIN, Source
 from ottla._schemas.logical import nanoseconds_of
 from ottla._schemas.types import Type, unscaled
-from ottla._schemas.values import Converter, Mismatch, from_json, is_finite, mapped, unrounded_json
+from ottla._schemas.values import SURROGATE, Converter, Mismatch, from_json, is_finite, mapped, unrounded_json
 
 DEPTH_MAX: Final = 100
 SUBSCHEMAS_MAX: Final = 20_000
@@ -200,10 +200,11 @@ class JsonCodec(Codec):
             try:
                 return self._checked(payload, value)
             except ValueError:
-                if is_finite(value):
+                if is_finite(value) and _without_surrogates(value) == value:
                     raise
-            # The validator takes an infinite float for null. A number such as 1e400 is valid, unlike `Infinity`.
-            self._checked(payload, json.loads(payload, parse_float=_nearest_finite))
+            # The validator takes an infinite float for null, and fails on a lone surrogate. Both can come from valid
+            # JSON, such as 1e400, so it checks the nearest value that it can represent.
+            self._checked(payload, _without_surrogates(json.loads(payload, parse_float=_nearest_finite)))
             return unrounded_json(payload)
         except Exception as error:  # the libraries raise many kinds of errors for malformed data
             raise _mismatch("the bytes do not match their", error) from None
@@ -272,6 +273,14 @@ class JsonCodec(Codec):
 
 def _nearest_finite(text: str) -> float:
     return max(-sys.float_info.max, min(float(text), sys.float_info.max))
+
+
+def _without_surrogates(value: Any) -> Any:
+    if isinstance(value, dict):
+        return {_without_surrogates(key): _without_surrogates(part) for key, part in value.items()}
+    if isinstance(value, list):
+        return list(map(_without_surrogates, value))
+    return SURROGATE.sub("\N{REPLACEMENT CHARACTER}", value) if isinstance(value, str) else value
 
 
 def _has_optional_number(type_: Type, *, nullable: bool = False) -> bool:
