@@ -253,8 +253,15 @@ def _decoder_faults(reader: str, topic: Topic, logged: list[str]) -> Iterator[Fa
     others = [line for line in logged if not line.startswith(f"DEBUG native {_FORMATS[topic.format]} decoded")]
     if others:
         yield Fault(f"{reader} decoder", topic.name, others[0])
-    elif not logged and topic.format in ("avro", "protobuf"):
+    elif not logged and _must_decode_natively(reader, topic):
         yield Fault(f"{reader} decoder", topic.name, "no decoder has logged a batch")
+
+
+def _must_decode_natively(reader: str, topic: Topic) -> bool:
+    """Iceberg converts untyped JSON one record at a time, and plain JSON without objects is a column of its text."""
+    if topic.format == "json":
+        return reader in ("scan", "sql")
+    return topic.format in ("avro", "protobuf")
 
 
 def judge(installed: Environment, topics: Sequence[Topic], readers: Collection[str]) -> list[Fault]:
