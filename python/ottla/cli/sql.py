@@ -182,11 +182,12 @@ def _write(result: Result, form: str, out: BinaryIO) -> None:
             for batch in reader:
                 writer.write_batch(batch.rename_columns(names))
     elif form == "csv":
+        rows = result.rows()  # a query that fails here prints no header
         text = TextIOWrapper(out, "utf-8", newline="")
         try:
             lines = csv.writer(text, lineterminator="\n")
             lines.writerow(names)
-            lines.writerows([None if value is None else cell_text(value) for value in row] for row in result.rows())
+            lines.writerows([None if value is None else cell_text(value) for value in row] for row in rows)
         finally:
             text.detach()
     elif form == "jsonl":

@@ -30,6 +30,7 @@ from ottla.client import EARLIEST, LATEST
 from ottla.client.sync import Admin
 from ottla.errors import ErrorCode, KafkaError
 from ottla.sql.decoded import SAMPLE_RECORDS, ColumnsChanged, OnError, Rows, sample_of
+from ottla.sql.exact_times import with_exact_times
 from ottla.sql.pushdown import ALL_TIMES_MS, Bounds
 from ottla.sql.scan import READ_BYTES, Scan
 
@@ -38,6 +39,8 @@ ROWS_PER_BATCH: Final = 100_000
 SAMPLE_PARTITIONS: Final = 4
 SAMPLE_READ_BYTES: Final = 256 << 10
 _MISSING_TABLE: Final = re.compile(r'Table with name "?([A-Za-z0-9._-]+)"? does not exist( because)?')
+_SHOW_TOPICS: Final = re.compile(r"\s*show\s+(tables|topics)\s*;?\s*", re.IGNORECASE)
+_PIPE: Final = re.compile(r"/dev/(stdin|fd/)")
 _QUERIES: Final = ("SELECT", "EXPLAIN", "MULTI")
 """`MULTI` is a PIVOT, which first collects its columns."""
 _WITH_RESULT: Final = (*_QUERIES, "CALL", "PRAGMA", "EXECUTE")
@@ -81,8 +84,25 @@ class Result:
             return self._cursor.to_arrow_reader(ROWS_PER_BATCH)
 
 
+class _ResultWithTimes(Result):
+    """A SELECT that runs only when it is read, because its rows need another query than its Arrow batches do."""
+
+    def __init__(self, database: Any, columns: list[str], query: str, query_for_rows: str) -> None:
+        self._database = database
+        self._query = query
+        self._query_for_rows = query_for_rows
+        self.columns = columns
+        self.is_plan = False
+
+    def rows(self) -> Iterator[tuple[Any, ...]]:
+        return Result(self._database.execute(self._query_for_rows)).rows()
+
+    def arrow(self) -> Any:
+        return Result(self._database.execute(self._query)).arrow()
+
+
 def _exact(kind: Any) -> Any:
-    """Replace times in nanoseconds, which Python's types would round, by text."""
+    """Replace times in nanoseconds, which Python's types would round, by text. A SELECT uses `exact_times` instead."""
     if pa.types.is_struct(kind):
         return pa.struct([field.with_type(_exact(field.type)) for field in kind])
     if pa.types.is_map(kind):
@@ -319,11 +339,10 @@ class Session:
         while True:
             try:
                 with self._explained():
-                    cursor = self._execute(statement.query, text)
                     if read is not None and statement.type.name in _WITH_RESULT:
-                        read(Result(cursor))
+                        read(self._result(statement, text))
                     else:
-                        cursor.fetchall()
+                        self._execute(statement.query, text).fetchall()
                 return
             except ColumnsChanged:
                 self._register_changed()
@@ -344,11 +363,10 @@ class Session:
         for statement in earlier:
             self._run_statement(statement, text, None)
         with self._explained():
-            cursor = self._execute(last.query, text)
             if last.type.name in _WITH_RESULT:
-                yield Result(cursor)
+                yield self._result(last, text)
             else:
-                cursor.fetchall()
+                self._execute(last.query, text).fetchall()
                 yield None
 
     @contextmanager
@@ -362,16 +380,29 @@ class Session:
                 raise  # Arrow reports DuckDB's errors as a plain OSError
             raise QueryError(str(error).strip()) from None
 
+    def _result(self, statement: Any, text: str) -> Result:
+        query = statement.query
+        # Only a SELECT shows its types without running. That binds it, which would consume the start of a pipe.
+        if statement.type.name == "SELECT" and not _SHOW_TOPICS.fullmatch(query) and not _PIPE.search(query):
+            relation = self._with_topics(self._database.sql, query, text)
+            if (query_for_rows := with_exact_times(query, relation.types)) is not None:
+                return _ResultWithTimes(self._database, relation.columns, query, query_for_rows)
+        return Result(self._execute(query, text))
+
     def _execute(self, statement: str, text: str) -> Any:
-        if re.fullmatch(r"\s*show\s+(tables|topics)\s*;?\s*", statement, re.IGNORECASE):
+        if _SHOW_TOPICS.fullmatch(statement):
             names = [name for name in self._topics if not is_service_topic(name)]
             return self._database.execute("SELECT unnest(?::VARCHAR[]) AS name", [names])
+        return self._with_topics(self._database.execute, statement, text)
+
+    def _with_topics(self, submit: Callable[[str], Any], statement: str, text: str) -> Any:
+        """Pass a statement to DuckDB, and add each topic that it misses as a table."""
         for name in re.findall(r'"([\w-]+(?:\.[\w-]+)*\.(?:csv|json|jsonl|parquet|avro|db))"', statement):
             if name in self._topics and name not in self._tables:  # DuckDB would look for a file
                 self._add_table(name, text)
         while True:
             try:
-                return self._database.execute(statement)
+                return submit(statement)
             except duckdb.CatalogException as error:
                 if (missing := _MISSING_TABLE.search(str(error))) is None or missing[1] in self._tables:
                     raise

@@ -271,7 +271,7 @@ def test_nanoseconds_and_infinity_reach_the_result(broker: EmbeddedBroker) -> No
     assert run(broker, f'select [NanoTimestamp] from "{topic}"')[0] == [(["1970-01-01 00:00:00.000000001"],)]
     query = f"select MicroTimestamp > '9999-01-01', Date < '0001-01-01', MicroTimestamp, Date from \"{topic}\""
     (found,), _ = run(broker, query)
-    assert found[:2] == (True, True)
+    assert found == (True, True, "infinity", "-infinity")
 
 
 @pytest.mark.parametrize("limit", ["SCHEMAS_MAX", "SURVEY_BYTES_MAX"])
