@@ -24,7 +24,7 @@ TEXTS = {
     "timestamp '9999-12-31 23:59:59.999999'": "9999-12-31T23:59:59.999999",
     "timestamp '12000-01-02 03:04:05'": "12000-01-02 03:04:05",
     "timestamptz '2026-01-02 03:04:05+00'": "2026-01-02T03:04:05Z",
-    "'2026-01-02 03:04:05.000000001'::timestamp_ns": "2026-01-02 03:04:05.000000001",
+    "'2026-01-02 03:04:05.000000001'::timestamp_ns": "2026-01-02T03:04:05.000000001",
     "'03:04:05.000000001'::time_ns": "03:04:05.000000001",
     "[{'it''s': ['infinity'::date, null], 'n': 1}, null]": """[{"it's":["infinity",null],"n":1},null]""",
     "['infinity']::date[1]": '["infinity"]',
@@ -71,3 +71,13 @@ def test_the_columns_keep_their_names_and_arrow_types(session: Session) -> None:
         assert result is not None
         assert result.columns == ["a", "a"]
         assert result.arrow().read_all().schema.types == [pa.date32(), pa.int32()]
+
+
+@pytest.mark.parametrize("query", ["{}", "prepare moments as {}; execute moments"], ids=["select", "execute"])
+@pytest.mark.parametrize(("zone", "suffix"), [(None, ""), ("UTC", "Z")], ids=["local", "utc"])
+def test_nanoseconds_print_in_iso_8601(query: str, zone: str | None, suffix: str) -> None:
+    text = f"1970-01-01T00:00:00.000000001{suffix}"
+    with Session({}, None, BadRecords("raise", None, {})) as session:
+        session._database.register("events", pa.table({"moment": pa.array([1], pa.timestamp("ns", zone))}))
+        found = texts(session, query.format("select moment, [{'a': moment, 'b': 'x y'}] from events"))
+    assert found == [[text, f'[{{"a":"{text}","b":"x y"}}]']]

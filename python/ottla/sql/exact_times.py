@@ -12,7 +12,7 @@ from typing import Any, Final
 from ottla._schemas.logical import INFINITE
 
 _TIMESTAMPS: Final = ("timestamp", "timestamp_s", "timestamp_ms", "timestamp with time zone")
-_NANOSECOND_FORMAT: Final = "%Y-%m-%d %H:%M:%S.%n"
+_NANOSECOND_FORMAT: Final = "%Y-%m-%dT%H:%M:%S.%n"
 
 
 def with_exact_times(query: str, types: Sequence[Any]) -> str | None:
@@ -40,7 +40,9 @@ def _exact(value: str, type_: Any, depth: int) -> str:
             is_least, is_greatest = _infinity_tests(value, "epoch_ns")
             text = f"strftime({value}, '{_NANOSECOND_FORMAT}')"
             return f"CASE WHEN {is_least} THEN '-infinity' WHEN {is_greatest} THEN 'infinity' ELSE {text} END"
-        case "time_ns" | "timestamptz_ns":
+        case "timestamptz_ns":
+            return f"regexp_replace(replace({value}::VARCHAR, ' ', 'T'), '[+]00$', 'Z')"
+        case "time_ns":
             return f"{value}::VARCHAR"
         case "list" | "array":
             return _each(value, type_.children[0][1], depth)

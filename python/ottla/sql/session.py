@@ -72,7 +72,7 @@ class Result:
     def rows(self) -> Iterator[tuple[Any, ...]]:
         if any("_NS" in str(kind) for _, kind, *_ in self._cursor.description):
             for batch in self.arrow():
-                yield from zip(*(column.cast(_exact(column.type)).to_pylist() for column in batch.columns), strict=True)
+                yield from zip(*map(_exact_values, batch.columns), strict=True)
             return
         while rows := self._cursor.fetchmany(ROWS_PER_FETCH):
             yield from rows
@@ -99,6 +99,25 @@ class _ResultWithTimes(Result):
 
     def arrow(self) -> Any:
         return Result(self._database.execute(self._query)).arrow()
+
+
+def _exact_values(column: Any) -> list[Any]:
+    kind = _exact(column.type)
+    values: list[Any] = column.cast(kind).to_pylist()
+    return values if kind == column.type else [_as_iso_8601(value, column.type) for value in values]
+
+
+def _as_iso_8601(value: Any, kind: Any) -> Any:
+    """Arrow's text for a timestamp has a space instead of the `T`. `kind` is the type before the cast to text."""
+    if value is None:
+        return None
+    if pa.types.is_struct(kind):
+        return {field.name: _as_iso_8601(value[field.name], field.type) for field in kind}
+    if pa.types.is_map(kind):
+        return [(key, _as_iso_8601(item, kind.item_type)) for key, item in value]
+    if pa.types.is_list(kind):
+        return [_as_iso_8601(element, kind.value_type) for element in value]
+    return value.replace(" ", "T") if pa.types.is_timestamp(kind) and kind.unit == "ns" else value
 
 
 def _exact(kind: Any) -> Any:

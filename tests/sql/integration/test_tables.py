@@ -268,7 +268,7 @@ def test_nanoseconds_and_infinity_reach_the_result(broker: EmbeddedBroker) -> No
     schema = connect.struct({name: replace(kind, name=f"io.debezium.time.{name}") for name, kind in kinds.items()})
     row = {"NanoTimestamp": 1, "MicroTimestamp": INFINITE["infinity"], "Date": -(2**31)}
     write(broker, topic := broker.create_topic(), [JsonConverter(JsonConfig()).to_bytes(topic, schema, row)])
-    assert run(broker, f'select [NanoTimestamp] from "{topic}"')[0] == [(["1970-01-01 00:00:00.000000001"],)]
+    assert run(broker, f'select [NanoTimestamp] from "{topic}"')[0] == [(["1970-01-01T00:00:00.000000001"],)]
     query = f"select MicroTimestamp > '9999-01-01', Date < '0001-01-01', MicroTimestamp, Date from \"{topic}\""
     (found,), _ = run(broker, query)
     assert found == (True, True, "infinity", "-infinity")
