@@ -9,12 +9,15 @@ from typing import Any
 import pyarrow as pa
 import pytest
 
+from ottla._columns.arrow import array_of
+from ottla._columns.cells import Budget, TooLarge
 from ottla._columns.records import record_batch
 from ottla._native import RecordSlice
 from ottla._schemas.formats.avro_codec import AvroCodec
 from ottla._schemas.formats.codec import Codec
 from ottla._schemas.formats.json_codec import JsonCodec
 from ottla._schemas.registry.framing import with_id
+from ottla._schemas.types import Type
 from ottla.sql import decoded
 from ottla.sql.decoded import BadRecords, ColumnsChanged, Decoding
 
@@ -167,3 +170,13 @@ def test_a_lone_surrogate_in_a_key_keeps_its_escape() -> None:
     codec = json_schema({"type": "object", "additionalProperties": {"type": "integer"}})
     texts = ['{"a":1}', r'{"\ud83d":2}']
     assert column(codec, *objects(*texts)) == texts
+
+
+@pytest.mark.parametrize("text", ["1.234567890123456789E+199990", "1.234567890123456789E-199990"])
+def test_a_large_exponent_is_not_written_out(text: str) -> None:
+    assert column(None, *objects(f"[{text},{text}]")) == [[text, text]]
+
+
+def test_decimals_as_text_count_against_the_budget() -> None:
+    with pytest.raises(TooLarge):
+        array_of([Decimal("1e90")] * 20, Type("decimal", precision=0), Budget(1000))

@@ -48,6 +48,8 @@ _TIME_SHAPES: Final = {
     "timestamp": re.compile(f"{_DATE}[Tt ]{_CLOCK}"),
 }
 """RFC 3339, and what common writers make of it: Python omits the offset, and Java its colon or zero seconds."""
+_ZEROS_MAX: Final = 100
+"""A decimal in a column of text keeps its exponent if writing it out would add more zeros."""
 _BYTES: Final = Converter(Type("bytes"))
 
 
@@ -133,7 +135,7 @@ class Cells(Converter):
             case "string" | "enum" | "uuid" | "json":
                 return lambda value: value if type(value) is str else _text(value)
             case "decimal":
-                return _decimal(type_)
+                return _decimal(type_, self._budget)
             case "double" | "float":
                 number = super()._not_null(type_)
                 return lambda value: value if type(value) is float else number(value)
@@ -224,9 +226,11 @@ def _text(value: Any) -> str:
     return to_json(of_class(value, UUID | date | time | str)).decode()[1:-1]
 
 
-def _decimal(type_: Type) -> Convert:
+def _decimal(type_: Type, budget: Budget) -> Convert:
     unit, exact = Decimal(1).scaleb(-min(38, max(0, type_.scale))), Context(prec=38, traps=[Inexact, InvalidOperation])
     is_text = is_text_decimal(type_)
+    # The places that a binary schema prescribes are written out, as the native builder does.
+    zeros_max = max(_ZEROS_MAX, abs(type_.scale)) if type_.wire else _ZEROS_MAX
 
     def convert(value: Any) -> Any:
         if isinstance(value, dict):
@@ -234,7 +238,10 @@ def _decimal(type_: Type) -> Convert:
         number = decimal_of(value, type_.scale) if isinstance(value, bytes) else to_decimal(value, type_)
         if not is_text:
             return number.quantize(unit, context=exact)
-        return f"{number:f}" if abs(number.adjusted()) < 200_000 else str(number)
+        zeros = max(int(number.as_tuple().exponent), -number.adjusted())
+        text = f"{number:f}" if zeros <= zeros_max else str(number)
+        budget.spend(len(text))
+        return text
 
     return convert
 
