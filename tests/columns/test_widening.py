@@ -180,3 +180,8 @@ def test_a_large_exponent_is_not_written_out(text: str) -> None:
 def test_decimals_as_text_count_against_the_budget() -> None:
     with pytest.raises(TooLarge):
         array_of([Decimal("1e90")] * 20, Type("decimal", precision=0), Budget(1000))
+
+
+def test_a_decimal_that_is_too_large_is_not_blamed_for_its_places() -> None:
+    with pytest.raises(ValueError, match=r"is 99999\.99, which has more than 2 digits before the point"):
+        array_of([Decimal("99999.99")], Type("decimal", scale=36))

@@ -229,6 +229,7 @@ def _text(value: Any) -> str:
 def _decimal(type_: Type, budget: Budget) -> Convert:
     unit, exact = Decimal(1).scaleb(-min(38, max(0, type_.scale))), Context(prec=38, traps=[Inexact, InvalidOperation])
     is_text = is_text_decimal(type_)
+    whole_digits_max = 38 - max(0, type_.scale)
     # The places that a binary schema prescribes are written out, as the native builder does.
     zeros_max = max(_ZEROS_MAX, abs(type_.scale)) if type_.wire else _ZEROS_MAX
 
@@ -237,6 +238,8 @@ def _decimal(type_: Type, budget: Budget) -> Convert:
             value = decimal_of(_BYTES(value.get("value")), of_class(value.get("scale"), int))
         number = decimal_of(value, type_.scale) if isinstance(value, bytes) else to_decimal(value, type_)
         if not is_text:
+            if number and number.adjusted() >= whole_digits_max:
+                raise Mismatch(f"is {number!s:.100}, which has more than {whole_digits_max} digits before the point")
             return number.quantize(unit, context=exact)
         zeros = max(int(number.as_tuple().exponent), -number.adjusted())
         text = f"{number:f}" if zeros <= zeros_max else str(number)
