@@ -17,6 +17,7 @@ from msgspec.structs import replace
 from ottla._columns.arrow import arrow_type, resolved, resolved_fields, struct_of
 from ottla._columns.builder import Builder, Column, each_column
 from ottla._columns.cells import Budget, Undeclared, is_json_text, row_bytes
+from ottla._columns.evolution import lossless_fields, lossless_reader
 from ottla._columns.extension import grafted, nanos_fields
 from ottla._columns.groups import WriterGroup, by_writer, gathered
 from ottla._native import ColumnBuffers
@@ -58,8 +59,8 @@ def decode(
         columns: The names of the only columns to return. The other fields are skipped, unless a JSON Schema needs them
             to be validated.
         strict: A field of JSON that both types lack is an error. With only some columns, that applies within them.
-        lossless: A value of JSON is an error if its column would hold only an approximation of it. This is for callers
-            that can widen the column.
+        lossless: A value is an error if its column would hold only an approximation of it, even if the format's
+            resolution allows that. This is for callers that can widen the column.
 
     Raises:
         ValueError: A payload is invalid or does not fit, or the columns would be too large for one batch.
@@ -213,7 +214,7 @@ class _Decoder(NamedTuple):
         if not self.row.fields:
             return struct_of({}, array.is_null())
         if not has_columns(self.reader):
-            return struct_of({"value": resolved(array, writer, self.reader, self.budget)}, array.is_null())
+            return struct_of({"value": self._converted(array, writer, self.reader)}, array.is_null())
         if array.null_count == len(array):
             return pa.nulls(len(array), arrow_type(self.row))
         if is_tagged(writer):
@@ -225,7 +226,8 @@ class _Decoder(NamedTuple):
 
     def _resolved_record(self, array: pa.StructArray, writer: Type) -> pa.StructArray:
         version = self._version(writer)
-        children = resolved_fields(array, writer, version.fields, self.budget)
+        fields = lossless_fields(array, writer, version.fields) if self.is_lossless else version.fields
+        children = resolved_fields(array, writer, fields, self.budget)
         types = {field.name: field.type for field in version.fields}
         if is_tagged(self.reader) and BRANCH not in types:
             children[BRANCH] = pa.repeat(version.name, len(array))
@@ -234,10 +236,15 @@ class _Decoder(NamedTuple):
         for field in self.row.fields:
             if field.name in children:
                 # The table's column holds this field of all versions, so it may be wider than that of this version.
-                columns[field.name] = resolved(children[field.name], types[field.name], field.type, self.budget)
+                columns[field.name] = self._converted(children[field.name], types[field.name], field.type)
             else:
                 columns[field.name] = pa.nulls(len(array), arrow_type(field.type))
         return struct_of(columns, array.is_null())
+
+    def _converted(self, array: pa.Array, writer: Type, reader: Type) -> pa.Array:
+        if self.is_lossless:
+            reader = lossless_reader(array, writer, reader)
+        return resolved(array, writer, reader, self.budget)
 
 
 def _report(format_: str, buffers: ColumnBuffers) -> None:

@@ -96,7 +96,8 @@ def nanos_fields(record: Type) -> dict[str, str]:
 
 def grafted(target: Type, source: Type) -> Type:
     """Add the further fields of one version of a type to another. A time also takes over the unit of nanoseconds."""
-    if source.logical == WIDENED and target.wire and source.kind == "any":
+    # The builder reads a union or a repeated field only in its own layout. `resolved` then creates its JSON text.
+    if source.logical == WIDENED and source.kind == "any" and target.wire not in ("", "union", "repeated"):
         return source
     if is_tagged(target) and is_tagged(source):
         return replace(target, parts=tuple(grafted(part, source) for part in target.parts))

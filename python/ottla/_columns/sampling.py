@@ -10,12 +10,14 @@ import pyarrow as pa
 
 from ottla._columns.builder import Builder, each_column
 from ottla._columns.cells import Budget
-from ottla._columns.extension import extended, has_clocks
+from ottla._columns.evolution import widened_reader
+from ottla._columns.extension import extended, grafted, has_clocks
 from ottla._columns.groups import WriterGroup, by_writer
 from ottla._columns.widening import can_widen, may_need_widening, widened
 from ottla._schemas.formats.codec import Codec
+from ottla._schemas.resolution import branches_of
 from ottla._schemas.types import Type
-from ottla._schemas.values import unrounded_json
+from ottla._schemas.values import EXPANDED_BYTES_MAX, unrounded_json
 
 
 def sampled(codec: Codec | Type, payloads: pa.BinaryArray) -> list[Type]:
@@ -50,6 +52,28 @@ def _fit_natively(codec: Codec, group: WriterGroup) -> bool:
     except ValueError:
         return False
     return not any(column.deferred_count for column in each_column(buffers))
+
+
+def widened_for_version(table: Type, codec: Codec, payloads: pa.BinaryArray) -> Type:
+    """Widen a table's type for the valid Avro or Protobuf payloads of another version of its schema."""
+    for group in by_writer(codec, payloads):
+        writer = grafted(group.writer, table)
+        if writer == table or writer in branches_of(table):
+            continue
+        try:
+            array = _column(codec, writer, group)
+        except ValueError:
+            are_valid = [bool(_if_valid(codec.read, payload)) for payload in group.payloads.to_pylist()]
+            array = _column(codec, writer, group._replace(payloads=group.payloads.filter(pa.array(are_valid))))
+        table = widened_reader(array, writer, table)
+    return table
+
+
+def _column(codec: Codec, writer: Type, group: WriterGroup) -> pa.Array:
+    budget = Budget(4 * EXPANDED_BYTES_MAX + 16 * group.payloads.nbytes)
+    builder = Builder(reader=codec.plan_of(group.indexes), budget=budget)
+    column = builder.column(writer)
+    return builder.array(column, builder.fill(column, group))
 
 
 def widened_for_json(type_: Type, codec: Codec, payloads: pa.BinaryArray) -> Type:

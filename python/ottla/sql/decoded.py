@@ -28,7 +28,7 @@ from ottla._columns.groups import by_schema, gathered, with_ids, writer_types
 from ottla._columns.inference import inferred
 from ottla._columns.marks import Whole, marked_field, with_source
 from ottla._columns.records import record_batch
-from ottla._columns.sampling import sampled, widened_for_json
+from ottla._columns.sampling import sampled, widened_for_json, widened_for_version
 from ottla._columns.widening import may_need_widening
 from ottla._native import ConsumerRecord, RecordSlice
 from ottla._schemas.formats.codec import Codec
@@ -167,6 +167,7 @@ class Rows:
         self._topic, self._records, self._sample = topic, records, sample
         values = [value for batch in sample for value in with_ids(batch).to_pylist()]
         self._schemas = schemas
+        self._has_other_versions = False
         try:
             self._type, self._decode_plain = self._find_type(values)
             if self._decode_plain is not _decode_objects:
@@ -233,9 +234,11 @@ class Rows:
                 objects += _other_rows(values)
             if (wider := _without_nulls(inferred(objects, self._type, escapes=True))).kind == "record":
                 self._type = wider
-        for group in groups:
+        for codec, payloads in groups:
             with suppress(ValueError):
-                self._type = reduce(grafted, sampled(*group), self._widened(*group))
+                self._type = reduce(grafted, sampled(codec, payloads), self._widened(codec, payloads))
+                if isinstance(codec, Codec) and codec.format != "JSON":
+                    self._type = widened_for_version(self._type, codec, payloads)
         return self._type != before
 
     def _widened(self, codec: Codec | Type, payloads: Any) -> Type:
@@ -255,7 +258,9 @@ class Rows:
         if self._may_have_other_kinds(codec, written):
             with closing(self._records()) as batches:  # type: ignore[type-var]
                 written = _writers(self._codec, batches) + written
-        return _merged(written) if codec is None else _with_other_kinds(codec, written)
+        found = _merged(written) if codec is None else _with_other_kinds(codec, written)
+        self._has_other_versions = any(type_ not in (found, *branches_of(found)) for type_ in written)
+        return found
 
     def _may_have_other_kinds(self, latest: Codec | None, sampled_types: list[Type]) -> bool:
         """Return whether the records after the sample must be searched for further kinds."""
@@ -281,7 +286,7 @@ class Rows:
         if self._decode_plain is _decode_whole:
             return False
         is_binary = any(part.wire in ("record", "message") for part in branches_of(self._type))
-        return not is_binary or may_need_widening(self._type)
+        return not is_binary or self._has_other_versions or may_need_widening(self._type)
 
     def _adapted(self, batch: Any) -> Rows | None:
         """Return a copy with the columns that a batch needs, or None if it needs no others."""
@@ -381,7 +386,7 @@ class Rows:
         for schema_id, positions, payloads in [(None, None, values)] if is_plain else by_schema(values):
             if schema_id is not None and self._schemas is not None:
                 codec = self._codec(schema_id)
-                lossless = self._is_inferred and not codec.has_connect_types
+                lossless = self._is_inferred and not (codec.format == "JSON" and codec.has_connect_types)
                 rows = decode(codec, payloads, self._type, columns=names, strict=self._is_inferred, lossless=lossless)
             elif self._decode_plain is _decode_objects:
                 rows = _decode_objects(payloads, self._type, columns=names, lossless=self._is_inferred)
