@@ -185,3 +185,22 @@ def test_decimals_as_text_count_against_the_budget() -> None:
 def test_a_decimal_that_is_too_large_is_not_blamed_for_its_places() -> None:
     with pytest.raises(ValueError, match=r"is 99999\.99, which has more than 2 digits before the point"):
         array_of([Decimal("99999.99")], Type("decimal", scale=36))
+
+
+def test_a_new_field_of_plain_json_gets_a_column() -> None:
+    assert column(None, b'{"a":1}', b'{"a":2,"x":3}') == [None, 3]
+
+
+def test_a_selected_column_of_plain_json_has_its_new_fields() -> None:
+    decoding = decoding_of(None, b'{"x":[{"a":1}],"other":1}', b'{"x":[{"b":2}]}')
+    assert projected(decoding) == [[{"a": 1, "b": None}], [{"a": None, "b": 2}]]
+
+
+def test_a_new_field_after_delivered_rows_causes_one_warning(
+    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    monkeypatch.setattr(decoded, "SAMPLE_RECORDS", 1)
+    _, batches = decoding_of(None, *objects('{"a":1}', '{"a":2,"b":1}', '{"a":3,"b":1}')).read(0)
+    assert [cell["a"] for batch in batches for cell in batch["x"].to_pylist()] == [1, 2, 3]
+    (warning,) = caplog.messages
+    assert "lacks the field 'x.b'" in warning

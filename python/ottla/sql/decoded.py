@@ -58,6 +58,10 @@ _WIDEN_LATE: Final = (
     "The record is valid, but the rows before it were already delivered with narrower columns. Use `--output FILE` or "
     "`to_arrow()`, which can start again, or choose the columns"
 )
+_DROPPED_FIELD: Final = (
+    "%s: the result lacks the field %r and any further new fields, because its columns can no longer change. Use "
+    "`--output FILE` or `to_arrow()`, which can start again, or read the field from _value"
+)
 
 OnError = Callable[[ConsumerRecord, Exception], None]
 Batches = Callable[[], Iterator[Any]]
@@ -168,6 +172,7 @@ class Rows:
         values = [value for batch in sample for value in with_ids(batch).to_pylist()]
         self._schemas = schemas
         self._has_other_versions = False
+        self._drops_new_fields = False
         try:
             self._type, self._decode_plain = self._find_type(values)
             if self._decode_plain is not _decode_objects:
@@ -310,14 +315,16 @@ class Rows:
         Raises:
             ColumnsChanged: A valid record does not fit the columns, while `may_restart` returns True.
         """
+        reading = copy(self)  # it remembers its warnings, which another reading must repeat
+        reading._drops_new_fields = False
         for batch in batches:
             try:
-                rows = self._batch(batch, schema)
+                rows = reading._batch(batch, schema)
             except (ValueError, RegistryUnavailable) as error:
-                other = self._adapted(batch) if isinstance(error, ValueError) else None
+                other = reading._adapted(batch) if isinstance(error, ValueError) else None
                 if other is not None and may_restart():
                     raise ColumnsChanged(other._surveyed(batches)) from None
-                yield from self.batches(batch, schema, on_error)
+                yield from reading.batches(batch, schema, on_error)
             else:
                 yield rows
 
@@ -347,7 +354,10 @@ class Rows:
         except RegistryUnavailable as error:
             raise self._unavailable(batch, error) from None
         except ValueError as error:
-            if batch.num_rows == 1 and isinstance(error, TooFine) and self._extend(with_ids(batch).to_pylist()):
+            if isinstance(error, Undeclared) and self._decode_plain is _decode_objects:
+                log.warning(_DROPPED_FIELD, self._topic, ".".join(error.path))
+                self._drops_new_fields = True
+            elif batch.num_rows == 1 and isinstance(error, TooFine) and self._extend(with_ids(batch).to_pylist()):
                 name = ".".join(error.path)
                 log.warning("%s: the field %r has nanoseconds, which the result has no column for", self._topic, name)
             elif batch.num_rows == 1:
@@ -389,7 +399,8 @@ class Rows:
                 lossless = self._is_inferred and not (codec.format == "JSON" and codec.has_connect_types)
                 rows = decode(codec, payloads, self._type, columns=names, strict=self._is_inferred, lossless=lossless)
             elif self._decode_plain is _decode_objects:
-                rows = _decode_objects(payloads, self._type, columns=names, lossless=self._is_inferred)
+                strict = self._is_inferred and not self._drops_new_fields
+                rows = _decode_objects(payloads, self._type, columns=names, strict=strict, lossless=self._is_inferred)
             else:
                 rows = self._decode_plain(payloads, self._type, columns=names)
             parts.append((positions, rows))
@@ -578,14 +589,16 @@ def _other_rows(values: list[bytes]) -> list[dict[str, Any]]:
     return [{"value": value} for data in values for value in _if_other_value(data)]
 
 
-def _decode_objects(values: Any, reader: Type, *, columns: Any = None, lossless: bool = False) -> Any:
+def _decode_objects(
+    values: Any, reader: Type, *, columns: Any = None, strict: bool = False, lossless: bool = False
+) -> Any:
     try:
-        return decode(None, values, reader, columns=columns, lossless=lossless)
+        return decode(None, values, reader, columns=columns, strict=strict, lossless=lossless)
     except Mismatch as error:
         if error.path or not any(field.name == "value" for field in reader.fields):
             raise
     wrapped = [b'{"value":%s}' % data if data and _if_other_value(data) else data for data in values.to_pylist()]
-    return decode(None, pa.array(wrapped, pa.binary()), reader, columns=columns, lossless=lossless)
+    return decode(None, pa.array(wrapped, pa.binary()), reader, columns=columns, strict=strict, lossless=lossless)
 
 
 def _decode_whole(values: Any, reader: Type, **_: Any) -> Any:
