@@ -204,3 +204,26 @@ def test_a_new_field_after_delivered_rows_causes_one_warning(
     assert [cell["a"] for batch in batches for cell in batch["x"].to_pylist()] == [1, 2, 3]
     (warning,) = caplog.messages
     assert "lacks the field 'x.b'" in warning
+
+
+ODD_FIELDS = {"surrogate": {"\ud800": 1}, "too-many": {f"k{n}": n for n in range(1001)}}
+
+
+@pytest.mark.parametrize("kind", ODD_FIELDS)
+def test_fields_that_cannot_have_columns_share_one(kind: str) -> None:
+    payloads = [*objects("1"), json.dumps({"x": 2} | ODD_FIELDS[kind]).encode()]
+    assert column(None, *payloads) == projected(decoding_of(None, *payloads)) == [1, 2]
+    first, second = column(None, *payloads, name="_other")
+    assert (first, json.loads(second)) == (None, ODD_FIELDS[kind])
+
+
+@pytest.mark.parametrize("kind", ODD_FIELDS)
+def test_a_nested_object_with_such_fields_is_json_text(kind: str) -> None:
+    values = [{"a": 1}, ODD_FIELDS[kind]]
+    assert list(map(json.loads, column(None, *objects(*map(json.dumps, values))))) == values
+
+
+def test_objects_whose_names_are_all_data_are_the_column_value() -> None:
+    values = [{f"{n}-{m}": m for m in range(1001)} for n in range(2)]
+    texts = column(None, *(json.dumps(value).encode() for value in values), name="value")
+    assert list(map(json.loads, texts)) == values

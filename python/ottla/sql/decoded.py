@@ -25,8 +25,8 @@ from ottla._columns.declared import Columns, Declared, cast
 from ottla._columns.decode import decode
 from ottla._columns.extension import grafted
 from ottla._columns.groups import by_schema, gathered, with_ids, writer_types
-from ottla._columns.inference import inferred
 from ottla._columns.marks import Whole, marked_field, with_source
+from ottla._columns.objects import inferred_row, overflow_name, with_overflow
 from ottla._columns.records import record_batch
 from ottla._columns.sampling import sampled, widened_for_json, widened_for_version
 from ottla._columns.widening import may_need_widening
@@ -213,9 +213,9 @@ class Rows:
         if 2 * len(envelopes) >= len(values) > 0:
             return _merged(map(_envelope_type, dict.fromkeys(envelopes))), _decode_envelopes
         if 2 * len(objects) >= len(values) > 0:
-            row = inferred(objects, escapes=True)
+            row = inferred_row(objects)
             if has_columns(row) and len(objects) < len(values):
-                row = inferred(_other_rows(values), row, escapes=True)
+                row = inferred_row(_other_rows(values), row)
             return _without_nulls(row), _decode_objects
         is_text = not _are_framed(values) and all(value.decode(errors="replace").encode() == value for value in values)
         return Type("string" if is_text else "bytes"), _decode_whole
@@ -237,7 +237,7 @@ class Rows:
             objects = [value for data in values for value in _if_object(data)]
             if has_columns(self._type):
                 objects += _other_rows(values)
-            if (wider := _without_nulls(inferred(objects, self._type, escapes=True))).kind == "record":
+            if (wider := _without_nulls(inferred_row(objects, self._type))).kind == "record":
                 self._type = wider
         for codec, payloads in groups:
             with suppress(ValueError):
@@ -592,6 +592,11 @@ def _other_rows(values: list[bytes]) -> list[dict[str, Any]]:
 def _decode_objects(
     values: Any, reader: Type, *, columns: Any = None, strict: bool = False, lossless: bool = False
 ) -> Any:
+    overflow = overflow_name(reader)
+    if overflow is not None and (columns is None or overflow in columns):
+        names = {field.name for field in reader.fields} - {overflow}
+        moved = [None if data is None else with_overflow(data, names, overflow) for data in values.to_pylist()]
+        values = pa.array(moved, pa.binary())
     try:
         return decode(None, values, reader, columns=columns, strict=strict, lossless=lossless)
     except Mismatch as error:
