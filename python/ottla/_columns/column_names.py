@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 import zlib
+from collections import Counter
 from collections.abc import Sequence
 from typing import Final
 
@@ -23,6 +24,15 @@ def substitute_name(name: str, bytes_max: int = 63) -> str:
     checksum = f"_{zlib.crc32(name.encode(errors='surrogatepass')) >> 8:06x}"
     stem = re.sub(r"[^A-Za-z0-9_]", "_", name)[: bytes_max - len(checksum)]
     return stem + checksum
+
+
+def case_substitutes(names: Sequence[str]) -> dict[str, str]:
+    """Return other names for those that DuckDB cannot tell apart, because it ignores the case of ASCII letters.
+
+    None of them keeps its name, or a query of another would silently get its values.
+    """
+    counts = Counter(name.encode().lower() for name in names)
+    return {name: substitute_name(name) for name in names if counts[name.encode().lower()] > 1}
 
 
 def column_names(fields: Sequence[str]) -> list[str]:

@@ -20,7 +20,7 @@ from msgspec.structs import replace
 
 from ottla._columns.arrow import arrow_type, values_of
 from ottla._columns.cells import Budget, TooLarge, Undeclared
-from ottla._columns.column_names import METADATA, RAW, column_names
+from ottla._columns.column_names import METADATA, RAW, case_substitutes, column_names
 from ottla._columns.declared import Columns, Declared, cast
 from ottla._columns.decode import decode
 from ottla._columns.extension import grafted
@@ -154,6 +154,10 @@ class Rows:
         sample: Returns a few batches of the topic's records with values.
         records: Yields all records. It is called only if the topic may have several kinds of records.
         declared: Replaces the columns of the value.
+        ignores_case: The reader cannot tell names apart that differ only in case.
+
+    Attributes:
+        substitutes: With `ignores_case`, the columns of such names.
 
     Raises:
         RegistryUnavailable: The registry does not respond.
@@ -167,7 +171,10 @@ class Rows:
         sample: list[Any],
         records: Batches,
         declared: Declared | None = None,
+        *,
+        ignores_case: bool = False,
     ) -> None:
+        self._ignores_case = ignores_case
         self._topic, self._records, self._sample = topic, records, sample
         values = [value for batch in sample for value in with_ids(batch).to_pylist()]
         self._schemas = schemas
@@ -188,7 +195,8 @@ class Rows:
         self._is_inferred = columns is None
         fields = row_type(self._type).fields
         names = column_names([field.name for field in fields]) if columns is None else columns.schema.names
-        self._fields = dict(zip(names, fields, strict=True))
+        self.substitutes = case_substitutes(names) if self._ignores_case else {}
+        self._fields = {self.substitutes.get(name, name): field for name, field in zip(names, fields, strict=True)}
         self._columns = self._inferred_columns() if columns is None else columns.schema
 
     def _inferred_columns(self) -> pa.Schema:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import os
 import re
 import threading
@@ -33,6 +34,8 @@ from ottla.sql.decoded import SAMPLE_RECORDS, ColumnsChanged, OnError, Rows, sam
 from ottla.sql.exact_times import with_exact_times
 from ottla.sql.pushdown import ALL_TIMES_MS, Bounds
 from ottla.sql.scan import READ_BYTES, Scan
+
+log = logging.getLogger("ottla.client")
 
 ROWS_PER_FETCH: Final = 256
 ROWS_PER_BATCH: Final = 100_000
@@ -153,10 +156,15 @@ class _Topic(ds.Dataset):  # type: ignore[misc]
                 name, ((row["value"], [tuple(h.values()) for h in row["headers"] or ()]) for row in rows)
             )
         self._further_columns = [*METADATA, *raw_columns]
-        self.use(Rows(name, session.schemas, sample, records))
+        self._substitutes: dict[str, str] = {}
+        self.use(Rows(name, session.schemas, sample, records, ignores_case=True))
 
     def use(self, rows: Rows) -> None:
         """Take over the columns of `rows`. DuckDB sees them once the table is registered again."""
+        if rows.substitutes != self._substitutes:
+            columns = ", ".join(f"{field!r} is the column {column}" for field, column in rows.substitutes.items())
+            log.warning("%s has fields that differ only in case, which SQL ignores: %s", self._name, columns)
+        self._substitutes = rows.substitutes
         self._rows = rows
         self._schema = rows.schema(self._further_columns)
 

@@ -15,6 +15,7 @@ import httpx
 import pytest
 
 import ottla
+from ottla._columns.column_names import substitute_name
 from ottla._schemas.formats.avro_codec import AvroCodec
 from ottla._schemas.logical import INFINITE
 from ottla._schemas.registry.framing import ID_HEADERS, with_id
@@ -321,3 +322,15 @@ def test_a_nested_name_does_not_hide_another(broker: EmbeddedBroker) -> None:
     write(broker, topic := broker.create_topic(), [json.dumps({"s": {"x\0y": 1, "x": 2}}).encode()])
     ((text,),) = run(broker, f'select s from "{topic}"')[0]
     assert json.loads(text) == {"x\0y": 1, "x": 2}
+
+
+def test_a_field_does_not_take_the_column_of_one_in_another_case(
+    broker: EmbeddedBroker, caplog: pytest.LogCaptureFixture
+) -> None:
+    write(broker, topic := broker.create_topic(), [b'{"Amount": 1000}', b'{"amount": 1}', b'{"amount": 2}'])
+    lower, upper = substitute_name("amount"), substitute_name("Amount")
+    assert run(broker, f'select sum({lower}), sum({upper}) from "{topic}"')[0] == [(3, 1000)]
+    assert f"'amount' is the column {lower}" in caplog.text
+    with pytest.raises(QueryError, match='"amount" not found'):
+        run(broker, f'select sum(amount) from "{topic}"')
+    assert [row["amount"] for row in scan(broker, topic)] == [None, 1, 2]
