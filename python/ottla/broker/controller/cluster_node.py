@@ -57,9 +57,8 @@ from ottla.broker.metadata.core.records import MetadataRecord, NoOpRecord
 from ottla.broker.metadata.last_registration import LastRegistration
 from ottla.broker.metadata.metrics import controller_families, image_families, replication_families
 from ottla.broker.metadata.runtime import MetadataPublisher
-from ottla.broker.network.metrics import Metrics
 from ottla.broker.observability.event_log import EventLog
-from ottla.broker.observability.metrics import Family
+from ottla.broker.observability.metrics import Family, Metrics
 from ottla.broker.rpc.connection import ConnectionLost
 from ottla.broker.rpc.dialer import explain_non_controller
 from ottla.broker.rpc.peer import Address, Connection, Peer
