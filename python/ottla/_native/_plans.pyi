@@ -1,12 +1,12 @@
 """The part of `ottla._native` that runs the plans of `ottla._schemas.formats.plan`, for Avro and Protobuf."""
 
 from collections.abc import Callable, Sequence
-from typing import Any, final
+from typing import Any, TypeAlias, final
 
-import pyarrow as pa
-
-from ottla._columns.builder import Column
 from ottla._schemas.formats.plan import Node
+
+_Buffer: TypeAlias = Any  # a `pyarrow.Buffer`; pyarrow has no types, and is not installed without its extra
+_Column: TypeAlias = Any  # an `ottla._columns.builder.Column`, whose module imports pyarrow
 
 @final
 class PlanReader:
@@ -81,19 +81,19 @@ class ColumnBuffers:
     @property
     def length(self) -> int: ...
     @property
-    def validity(self) -> pa.Buffer | None: ...
+    def validity(self) -> _Buffer | None: ...
     @property
-    def offsets(self) -> pa.Buffer | None: ...
+    def offsets(self) -> _Buffer | None: ...
     @property
-    def data(self) -> pa.Buffer: ...
+    def data(self) -> _Buffer: ...
     @property
     def children(self) -> list[ColumnBuffers]: ...
     @property
-    def nanos(self) -> pa.Buffer | None:
+    def nanos(self) -> _Buffer | None:
         """As int32, each time's fraction of a second, or 0 if microseconds suffice. None if they suffice for all."""
 
     @property
-    def order(self) -> pa.Buffer | None:
+    def order(self) -> _Buffer | None:
         """As int32, the index of each cell if the deferred ones are appended to the column. None without any."""
 
     @property
@@ -115,12 +115,12 @@ class ColumnBuffers:
 
 def read_columns(
     reader: PlanReader | None,
-    column: Column,
+    column: _Column,
     offsets: memoryview,
     data: memoryview,
     *,
     start: int,
-    allocate: Callable[[int], pa.Buffer],
+    allocate: Callable[[int], _Buffer],
     budget_bytes: int,
     is_strict: bool,
 ) -> tuple[ColumnBuffers | None, int]:
@@ -144,8 +144,8 @@ def read_columns(
     """
 
 def without_prefix(
-    prefix: bytes, offsets: memoryview, data: memoryview, allocate: Callable[[int], pa.Buffer]
-) -> pa.Buffer | None:
+    prefix: bytes, offsets: memoryview, data: memoryview, allocate: Callable[[int], _Buffer]
+) -> _Buffer | None:
     """Remove a prefix from the payloads of a binary column, or return None unless all have it. It releases the GIL.
 
     The result has the new offsets, and then the new data. The arguments are as for `read_columns`.
