@@ -5,9 +5,8 @@
 //! jobs until the directory is recovered again.
 //!
 //! In addition to Kafka's files, the directory has `recovery-point`: the offset below which everything was synced. It
-//! is written after each sync but synced only periodically, so it may lag and is never ahead. Invalid data below it is
-//! corruption, and the node must not start. Invalid data above it may be a torn, unacknowledged write, and is
-//! truncated.
+//! is synced after the log, and before anything is acknowledged. Invalid data below it is corruption, and the node must
+//! not use the log. Invalid data above it may be a torn, unacknowledged write, and is truncated.
 
 use std::io::IoSlice;
 use std::path::{Path, PathBuf};
@@ -23,8 +22,6 @@ use crate::state::VoterState;
 
 /// The file that records the offset up to which the segments were synced.
 pub const RECOVERY_POINT_FILE: &str = "recovery-point";
-/// The recovery point itself is synced after this many jobs.
-const JOBS_PER_RECOVERY_POINT_SYNC: u32 = 64;
 /// `writev` takes at most 1024 buffers (`IOV_MAX`).
 const BUFFERS_PER_WRITE: usize = 512;
 
@@ -133,7 +130,6 @@ pub struct LogWriter {
     recovery_point: i64,
     /// The end offset and the epoch of the last batch, unless the log was truncated or replaced since.
     last_batch: Option<(i64, i32)>,
-    jobs_since_sync: u32,
     failed: Option<String>,
 }
 
@@ -161,7 +157,6 @@ impl LogWriter {
             recovery_file,
             recovery_point: known.unwrap_or(-1),
             last_batch: last_epoch.map(|epoch| (end_offset, epoch)),
-            jobs_since_sync: 0,
             failed: None,
         };
         if known != Some(end_offset) {
@@ -173,7 +168,7 @@ impl LogWriter {
             }
             writer.names_unsynced = true;
             writer.sync()?;
-            writer.set_recovery_point(end_offset, true)?;
+            writer.set_recovery_point(end_offset)?;
         }
         Ok(writer)
     }
@@ -225,7 +220,7 @@ impl LogWriter {
                 Op::WriteSnapshot { meta, records } => {
                     // Sync first, so that recovery can treat a log that ends before this snapshot as data loss.
                     self.sync()?;
-                    self.set_recovery_point(self.recovery_point.max(meta.id.end_offset), true)?;
+                    self.set_recovery_point(self.recovery_point.max(meta.id.end_offset))?;
                     let bytes = snapshot::encode(meta, records);
                     snapshot::write(&*self.fs, &self.dir, meta.id, &bytes)?;
                 }
@@ -244,7 +239,7 @@ impl LogWriter {
                 } => {
                     // The log is being discarded: from here on it may be missing, or not match the newest snapshot.
                     self.last_batch = None;
-                    self.set_recovery_point(0, true)?;
+                    self.set_recovery_point(0)?;
                     snapshot::write(&*self.fs, &self.dir, *id, file)?;
                     self.delete(segments, snapshots)?;
                     self.sync()?;
@@ -255,9 +250,8 @@ impl LogWriter {
         }
         self.sync()?;
         if let Some(end_offset) = end_offset {
-            self.jobs_since_sync += 1;
-            let durable = self.jobs_since_sync >= JOBS_PER_RECOVERY_POINT_SYNC;
-            self.set_recovery_point(end_offset, durable)?;
+            // If it lagged, a voter could take the loss of acknowledged batches for a torn write, and vote without them.
+            self.set_recovery_point(end_offset)?;
         }
         Ok(done)
     }
@@ -303,7 +297,7 @@ impl LogWriter {
 
     fn truncate(&mut self, segment: i64, position: u64, end: i64, removed: &[i64]) -> Result<(), QuorumError> {
         if end < self.recovery_point {
-            self.set_recovery_point(end, true)?;
+            self.set_recovery_point(end)?;
         }
         // Remove the newest segments first, so that a crash leaves no gap in the log.
         for segment in removed.iter().copied() {
@@ -364,7 +358,7 @@ impl LogWriter {
         Ok(())
     }
 
-    fn set_recovery_point(&mut self, offset: i64, durable: bool) -> Result<(), QuorumError> {
+    fn set_recovery_point(&mut self, offset: i64) -> Result<(), QuorumError> {
         let doing = "writing the recovery point";
         let epoch = self
             .last_batch
@@ -375,16 +369,12 @@ impl LogWriter {
             .write_all_at(&[IoSlice::new(&bytes)], 0)
             .map_err(QuorumError::storage(doing))?;
         self.recovery_point = offset;
-        if durable {
-            self.recovery_file
-                .sync_data()
-                .map_err(|source| QuorumError::Storage { doing, source })?;
-            self.jobs_since_sync = 0;
-        }
-        Ok(())
+        self.recovery_file
+            .sync_data()
+            .map_err(|source| QuorumError::Storage { doing, source })
     }
 
-    /// Syncs the recovery point, so that corruption after a clean shutdown is not mistaken for a torn tail. Blocking.
+    /// Ends the use of the log. Blocking.
     ///
     /// # Errors
     /// `Storage`, or `Failed` if an earlier job failed.
@@ -392,7 +382,6 @@ impl LogWriter {
         if let Some(reason) = &self.failed {
             return Err(QuorumError::Failed { reason: reason.clone() });
         }
-        self.sync()?;
-        self.set_recovery_point(self.recovery_point, true)
+        self.sync()
     }
 }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use ottla_log::fs::{LogFs, OpenMode};
 use ottla_log::real_fs::RealFs;
+use ottla_log::sim_fs::{Crash, SimFs};
 use raft::eraftpb::{Message, MessageType};
 
 use crate::*;
@@ -36,7 +37,11 @@ struct Lone {
 
 impl Lone {
     fn try_open(dir: &Path, config: &QuorumConfig) -> Result<Self, QuorumError> {
-        let (quorum, writer, report) = Quorum::open(Arc::new(RealFs), dir, config, 1_000)?;
+        Self::open_on(Arc::new(RealFs), dir, config)
+    }
+
+    fn open_on(fs: Arc<dyn LogFs>, dir: &Path, config: &QuorumConfig) -> Result<Self, QuorumError> {
+        let (quorum, writer, report) = Quorum::open(fs, dir, config, 1_000)?;
         let mut lone = Self {
             quorum,
             writer,
@@ -291,6 +296,22 @@ fn corruption_in_the_middle_is_rejected_and_reported() {
         .unwrap()
         .to_string();
     assert!(error.contains("corrupt at byte 91") && error.contains("crc"), "{error}");
+}
+
+#[test]
+fn a_log_that_is_shortened_after_a_power_failure_is_corrupt() {
+    let (fs, dir, config) = (SimFs::new(1), Path::new("/metadata"), QuorumConfig::new(1, vec![1]));
+    let mut lone = Lone::open_on(Arc::new(fs.clone()), dir, &config).unwrap();
+    lone.propose(&["a"]);
+    drop(lone);
+    for seed in 0..10 {
+        let fs = fs.fork(seed);
+        fs.restart(Crash::PowerFails);
+        let path = dir.join("00000000000000000000.log");
+        fs.corrupt(&path, Some(&fs.read(&path).unwrap()[..100]));
+        let opened = Lone::open_on(Arc::new(fs), dir, &config);
+        assert!(matches!(opened.err(), Some(QuorumError::Corrupt { .. })), "seed {seed}");
+    }
 }
 
 #[test]
