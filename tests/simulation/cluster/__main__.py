@@ -81,7 +81,8 @@ def _import_all() -> None:
     """Import all modules once for all seeds, including those that the server imports lazily."""
     for name in ("ottla._protocol", "ottla.broker", "tests.simulation.cluster"):
         for module in pkgutil.walk_packages(importlib.import_module(name).__path__, f"{name}."):
-            if not module.name.endswith(("__main__", ".generate")):  # the generator's imports take six seconds
+            # The imports of the protocol's generator and of its input take seconds.
+            if not module.name.endswith(("__main__", ".generate", ".later_schemas")):
                 importlib.import_module(module.name)
     gc.disable()  # garbage collection would close the descriptors of killed processes at nondeterministic times
 
