@@ -18,8 +18,8 @@ from ottla._native import DataPlane, Quorum, SimulatedDisk
 from ottla.broker import clock
 from ottla.broker import node as server
 from ottla.broker.config import InvalidConfig
+from ottla.broker.controller import cluster_node, voter_repair
 from ottla.broker.controller import quorum as quorum_runtime
-from ottla.broker.controller import voter_repair
 from ottla.broker.foreground import explain
 from ottla.broker.metadata import last_registration
 from ottla.broker.storage import partition_inventory, plane_lifecycle
@@ -240,6 +240,7 @@ def replace_the_machine(world: World) -> None:
         (trio, "open_tcp_stream", world.network.open_tcp_stream),
         (server, "open_listener", world.network.open_listener),
         (server, "lock_directory", _unlocked),
+        (cluster_node, "lock_directory", _unlocked),
         (voter_repair, "set_aside", _discard_files),
         (os, "fsync", lambda _: None),
         (last_registration, "_boot_id", lambda: f"boot {current().node.boots}"),
