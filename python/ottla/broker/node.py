@@ -502,7 +502,6 @@ class Server:
 
         controller: SingleNode | ClusterNode
         if member is None:
-            await in_thread(partial(check_has_metadata, metadata_dir, log_dirs))
             controller, dirs = await self._form_cluster_of_one(node_id, log_dirs, metadata_dir, resources)
         else:
             controller, dirs = await self._join_cluster(
@@ -557,6 +556,7 @@ class Server:
         if metadata_dir not in log_dirs:
             resources.enter_context(await in_thread(partial(lock_directory, metadata_dir)))
         await in_thread(partial(check_alone, self.config, dirs.node_id, [metadata_dir, *log_dirs]))
+        await in_thread(partial(check_has_metadata, metadata_dir, log_dirs))
         metadata_log = str(Path(metadata_dir) / METADATA_PARTITION)
         return SingleNode(
             self.config, metadata_log=metadata_log, node_id=dirs.node_id, cluster_id=dirs.cluster_id
