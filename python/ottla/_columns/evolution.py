@@ -17,7 +17,7 @@ from ottla._columns.arrow import arrow_type, resolved
 from ottla._columns.cells import is_json_text, is_text_decimal
 from ottla._columns.widening import WIDENED
 from ottla._schemas.logical import logical_type
-from ottla._schemas.resolution import branch_for, branches_of, counterparts, has_columns, is_tagged
+from ottla._schemas.resolution import branch_for, branches_of, counterparts, has_columns, is_tagged, row_type
 from ottla._schemas.types import ANY, NUMBERS, Field, Type
 from ottla._schemas.values import Mismatch
 
@@ -52,7 +52,23 @@ def widened_reader(array: pa.Array, writer: Type, table: Type) -> Type:
         # Another kind of record is no version of the table's, so it must not change a column.
         if branch.kind == "record" and (at := branch_for(branch, branches_of(table))) is not None:
             versions[at] = _adapted(child, branch, versions[at], _widened)
+            if is_tagged(table):
+                versions[at] = _within_shared_columns(child, branch, versions[at], row_type(table))
     return replace(table, parts=tuple(versions)) if is_tagged(table) else versions[0]
+
+
+def _within_shared_columns(array: pa.StructArray, writer: Type, version: Type, row: Type) -> Type:
+    """Turn a branch's field into JSON text if the column that it shares with other branches would change a value."""
+    shared = {field.name: field for field in row.fields}
+    fields = []
+    for field in version.fields:
+        try:
+            lossless_fields(array, writer, (shared.get(field.name, field),))
+        except Mismatch:
+            fields.append(replace(field, type=replace(_JSON_TEXT, nullable=field.type.nullable)))
+        else:
+            fields.append(field)
+    return replace(version, fields=tuple(fields))
 
 
 # The parts of two versions, paired as in `resolved`

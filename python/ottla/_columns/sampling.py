@@ -15,7 +15,7 @@ from ottla._columns.extension import extended, grafted, has_clocks
 from ottla._columns.groups import WriterGroup, by_writer
 from ottla._columns.widening import can_widen, may_need_widening, widened
 from ottla._schemas.formats.codec import Codec
-from ottla._schemas.resolution import branches_of
+from ottla._schemas.resolution import branches_of, is_tagged
 from ottla._schemas.types import Type
 from ottla._schemas.values import EXPANDED_BYTES_MAX, unrounded_json
 
@@ -58,7 +58,8 @@ def widened_for_version(table: Type, codec: Codec, payloads: pa.BinaryArray) -> 
     """Widen a table's type for the valid Avro or Protobuf payloads of another version of its schema."""
     for group in by_writer(codec, payloads):
         writer = grafted(group.writer, table)
-        if writer == table or writer in branches_of(table):
+        # The branches of a table share their columns, so even its own schema can have values that do not fit them.
+        if not is_tagged(table) and (writer == table or writer in branches_of(table)):
             continue
         try:
             array = _column(codec, writer, group)

@@ -7,7 +7,6 @@ import pytest
 
 from ottla._schemas.registry.framing import with_id
 from ottla._schemas.values import to_json
-from ottla.client import DecodeError
 from tests.kit.commands import ottla  # noqa: F401
 from tests.sql.integration.test_field_reports import record
 from tests.sql.integration.test_kept_values import SLOW, Topic, topic  # noqa: F401
@@ -150,8 +149,7 @@ def test_an_iceberg_table_has_the_values(topic: Topic, name: str, options: tuple
 def test_a_long_is_not_rounded_for_the_double_of_another_branch(topic: Topic) -> None:  # noqa: F811
     schema, values, _ = avro_shared("long", "double", (2**53 + 1, 0.5))
     topic.add(schema, *values)
-    with pytest.raises(DecodeError, match="9007199254740993"):
-        topic.scan()
+    assert [row["x"] for row in topic.scan()] == ["9007199254740993", "0.5"]
 
 
 def test_sql_reads_one_column_of_the_alternatives(topic: Topic) -> None:  # noqa: F811
