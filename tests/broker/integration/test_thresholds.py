@@ -140,8 +140,9 @@ def test_corruption_of_more_than_a_mib_is_a_torn_write_only_at_the_end(broker: B
         if is_last:
             assert wire.values("t") == [b"first"]
         else:
-            assert wire.fetch("t").error_code is ErrorCode.KAFKA_STORAGE_ERROR
-            assert segment.stat().st_size == size_bytes
+            assert wire.fetch("t", 1).error_code is ErrorCode.CORRUPT_MESSAGE
+            assert wire.values("t", 2) == [b"acknowledged"]
+            assert [kept.stat().st_size for kept in segment.parent.glob("corrupt/*")] == [size_bytes]
 
 
 @pytest.mark.soak

@@ -194,7 +194,10 @@ def described_quorum(_lab: Lab, _name: str) -> Any:
 
 
 # Only Ottla has the `include_` fields.
-@odd(ApiKey.DESCRIBE_LOG_DIRS, leave_out=["topics null", "include_remote True", "include_strays True"])
+@odd(
+    ApiKey.DESCRIBE_LOG_DIRS,
+    leave_out=["topics null", "include_remote True", "include_strays True", "include_storage True"],
+)
 def log_dirs(lab: Lab, _name: str) -> Any:
     topic = lab.topic("odd-sized", partitions=2)
     return DescribeLogDirsRequest(topics=(DescribableLogDirTopic(topic=topic, partitions=(0, 1)),))
