@@ -146,7 +146,8 @@ TABLES_SYNC = "ottla tables sync t --location table --until-end -b {servers}"
 EXTRAS = {
     "arrow": Extra(
         "_columns.records _columns.arrow _columns.builder _columns.decode _columns.groups "
-        "_columns.declared _columns.encode _columns.marks client._producer.arrow sql.decoded",
+        "_columns.declared _columns.encode _columns.evolution _columns.marks _columns.sampling "
+        "client._producer.arrow sql.decoded",
         python("import ottla; ottla.scan('t', servers='{servers}').to_arrow()"),
         program("arrow_columns.py"),
     ),
