@@ -26,14 +26,14 @@ SERVERS, REGISTRY, *CHOSEN = sys.argv[1:]
 def command(*words):
     """Run a command in this process, which saves its startup, and return its output."""
     sys.argv = ["ottla", *words, "-b", SERVERS, "--registry", REGISTRY]
-    with redirect_stdout(io.TextIOWrapper(io.BytesIO())) as out, redirect_stderr(io.StringIO()) as errors:
+    # `consume` polls the descriptor of its output while it waits, so that must be a real file.
+    with open("output", "w") as out, redirect_stdout(out), redirect_stderr(io.StringIO()) as errors:
         try:
             main()
         except SystemExit as ended:
             if ended.code:
                 raise RuntimeError(errors.getvalue()) from None
-    out.flush()
-    return out.buffer.getvalue()
+    return Path("output").read_bytes()
 
 
 @contextmanager
