@@ -215,12 +215,11 @@ impl Journal {
 
     /// Writes and syncs one frame. Returns the position after it.
     fn write(&self, head: &mut Head, entries: &[Redo<'_>]) -> io::Result<u64> {
-        let current = match head.current.take() {
-            Some(current) => current,
-            None => {
-                head.last_generation += 1;
-                self.create_files(head.last_generation)?
-            }
+        let current = if let Some(current) = head.current.take() {
+            current
+        } else {
+            head.last_generation += 1;
+            self.create_files(head.last_generation)?
         };
         let current = head.current.insert(current);
         if current.has_failed || current.position >= 2 * self.generation_bytes.load(Ordering::Relaxed) {

@@ -156,7 +156,7 @@ pub fn load(context: &LoadContext<'_>) -> Result<(LogParts, RecoveryReport)> {
     let parts = loop {
         match loader.load() {
             Err(Error::Corrupt { .. }) if loader.salvage_suspects()? => {}
-            loaded => break loaded?,
+            result => break result?,
         }
     };
     loader.accept_irregularities(parts.next_offset);
@@ -192,6 +192,7 @@ pub fn empty(context: &LoadContext<'_>) -> (LogParts, RecoveryReport) {
     (parts, RecoveryReport::default())
 }
 
+#[expect(clippy::struct_excessive_bools, reason = "they are independent findings")]
 struct Loader<'a> {
     context: &'a LoadContext<'a>,
     report: RecoveryReport,
@@ -227,7 +228,7 @@ impl Loader<'_> {
         let LoadContext { files, dir, .. } = *self.context;
         loop {
             let names = temp_files::list(files, dir).map_err(reading)?;
-            self.adopt_deletions(&names)?;
+            self.adopt_deletions(&names);
             let names = temp_files::clear(files, dir, names, &mut self.report.notes).map_err(reading)?;
             self.has_copied_gaps = names.iter().any(|name| name == GAPS_FILE);
             if self.restore_segment_files(&names).map_err(reading)? {
@@ -330,16 +331,7 @@ impl Loader<'_> {
             names
         };
         let contents = self.rules().contents;
-        let active = (Arc::clone(&tail.active.segment), u64::from(tail.active.size_bytes));
-        for (segment, size_bytes) in segments.iter().chain([&active]) {
-            if !self
-                .salvaged
-                .iter()
-                .any(|(base_offset, _)| *base_offset == segment.base_offset())
-            {
-                segment.set_unverified(*size_bytes);
-            }
-        }
+        self.mark_unverified(&segments, &tail);
         let closed: Vec<ClosedSegment> = segments
             .into_iter()
             .map(|(segment, size_bytes)| {
@@ -367,6 +359,17 @@ impl Loader<'_> {
             .map_or(tail.active.base_offset(), |closed| closed.segment.base_offset());
         let log_start_offset = log_start_offset.max(first_base);
         self.replay(&names, closed, tail, log_start_offset, checked_from)
+    }
+
+    /// Has the segments verified before they are served, except those that a salvage has just read.
+    fn mark_unverified(&self, closed: &Segments, tail: &Tail) {
+        let active = (Arc::clone(&tail.active.segment), u64::from(tail.active.size_bytes));
+        for (segment, size_bytes) in closed.iter().chain([&active]) {
+            let is_salvaged = self.salvaged.iter().any(|(base, _)| *base == segment.base_offset());
+            if !is_salvaged {
+                segment.set_unverified(*size_bytes);
+            }
+        }
     }
 
     /// Checks that the log reaches its durable offset, and that the time index has not hidden the newest timestamp.

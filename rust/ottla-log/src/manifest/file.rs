@@ -155,8 +155,8 @@ impl Manifest {
         self.sequence += 1;
         let mut frame = Frame::new(self.sequence);
         let unchanged = self.entries.iter().filter(|(name, _)| !changes.contains_key(name));
-        let changed = changes.iter().filter_map(|(name, entry)| Some((name, entry.as_ref()?)));
-        for (name, entry) in unchanged.chain(changed) {
+        let replaced = changes.iter().filter_map(|(name, entry)| Some((name, entry.as_ref()?)));
+        for (name, entry) in unchanged.chain(replaced) {
             frame.add(name, None, Some(entry));
         }
         let frame = frame.finish();

@@ -61,13 +61,13 @@ impl Loader<'_> {
 
     /// Advances the log start offset past the segments that retention had renamed for deletion. The manifest learns of
     /// a deletion only after that rename, but before the files are removed.
-    pub(super) fn adopt_deletions(&mut self, names: &BTreeSet<String>) -> Result<()> {
+    pub(super) fn adopt_deletions(&mut self, names: &BTreeSet<String>) {
         let bases = |wanted: &'static str| {
             let files = names.iter().filter_map(|name| parse_file_name(name));
             files.filter_map(move |(base_offset, suffix)| (suffix == wanted).then_some(base_offset))
         };
         let Some(deleted) = bases("log.deleted").max().filter(|_| self.is_recorded) else {
-            return Ok(());
+            return;
         };
         let start_offset = bases("log").find(|base_offset| *base_offset > deleted).unwrap_or(0);
         if start_offset > self.log_start_offset {
@@ -81,7 +81,6 @@ impl Loader<'_> {
                 self.report.notes.push(error.to_string());
             }
         }
-        Ok(())
     }
 
     /// Creates the durable segments that are missing as empty files, and sets aside those that compaction has replaced.
@@ -202,11 +201,11 @@ impl Loader<'_> {
             .iter()
             .filter_map(|range| range.within(self.log_start_offset..i64::MAX))
         {
-            let (first, last, reason) = (range.first_offset, range.end_offset - 1, &range.reason);
-            if !known.is_corrupt(first..last + 1) {
+            let (from, to, reason) = (range.first_offset, range.end_offset - 1, &range.reason);
+            if !known.is_corrupt(from..range.end_offset) {
                 self.report
                     .notes
-                    .push(format!("offsets {first} to {last} are corrupt: {reason}"));
+                    .push(format!("offsets {from} to {to} are corrupt: {reason}"));
             }
         }
         let end_offset = inspection.runs.last().map_or(base_offset, |run| run.offsets.end);
@@ -222,7 +221,9 @@ impl Loader<'_> {
             for run in inspection.runs.iter().filter(|_| !known.corrupt.is_empty()) {
                 contents.remove_corrupt(run.offsets.clone());
             }
-            lost.into_iter().for_each(|range| contents.add_corrupt(range));
+            for range in lost {
+                contents.add_corrupt(range);
+            }
         })?;
         let changing = Error::storage("salvaging a segment");
         let change = || {

@@ -135,7 +135,9 @@ impl WriteQueue {
             BackgroundJob::RemoveFiles(paths) => {
                 // The manifest must know of deleted segments before they are gone. On a full disk it can only follow.
                 let recorded = self.inventory.write_manifest_of(None);
-                paths.iter().for_each(|path| self.remove(path));
+                for path in &paths {
+                    self.remove(path);
+                }
                 if let Err(error) = recorded.or_else(|_| self.inventory.write_manifest_of(None)) {
                     self.warn(&error.to_string());
                 }

@@ -68,7 +68,9 @@ impl SyncState {
                 if Arc::ptr_eq(segment, written_to) && bytes.len() + size_bytes <= JOURNALED_BYTES_MAX =>
             {
                 bytes.reserve(size_bytes);
-                slices.iter().for_each(|slice| bytes.extend_from_slice(slice));
+                for slice in slices {
+                    bytes.extend_from_slice(slice);
+                }
             }
             _ => self.tail = Tail::InSegments,
         }

@@ -41,6 +41,7 @@ impl Partition {
     ///
     /// # Errors
     /// `Storage`, `Corrupt` (the log has a later format, and stays offline), `InconsistentTopicId`.
+    #[expect(clippy::too_many_lines, reason = "half of it initializes the fields of the state")]
     pub fn open(dir: &Arc<LogDir>, options: PartitionOptions, wall_ms: i64) -> Result<Arc<Self>> {
         let PartitionOptions {
             id,

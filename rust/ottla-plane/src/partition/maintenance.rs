@@ -101,6 +101,10 @@ impl Partition {
     ///
     /// # Errors
     /// `Storage`, `LogOffline`, `LogClosed`.
+    #[expect(
+        clippy::too_many_lines,
+        reason = "the order of its steps decides what a crash leaves"
+    )]
     pub fn delete_old_segments(&self, wall_ms: i64) -> Result<usize> {
         let _maintenance = lock(&self.maintenance);
         self.finish_swap()?;

@@ -294,6 +294,7 @@ impl Partition {
         }
     }
 
+    #[expect(clippy::too_many_lines, reason = "it copies all that a read needs under one lock")]
     pub(super) fn plan(
         &self,
         state: &State,

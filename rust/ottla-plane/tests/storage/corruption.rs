@@ -147,8 +147,8 @@ impl Sample {
     }
 
     /// Checks a log with corrupt records, also after a restart, and then after its repair.
-    fn check_loss(&self, path: &Path, content: Option<&[u8]>, context: &str) -> i64 {
-        let (fs, dir, partition) = self.start_with(path, content);
+    fn check_loss(&self, path: &Path, bytes: Option<&[u8]>, context: &str) -> i64 {
+        let (fs, dir, partition) = self.start_with(path, bytes);
         self.check_sound_part(&partition, context);
         let ranges = partition.corrupt_ranges();
         drop((dir, partition));
@@ -634,7 +634,10 @@ fn the_manifest_costs_what_has_changed_and_stays_small() {
         dir.inventory.write_manifest().unwrap();
         fs.file_size_bytes(Path::new("/log/log-manifest")).unwrap()
     };
-    let mut before = partitions.iter().map(|partition| write(partition)).last().unwrap();
+    let mut before = 0;
+    for partition in &partitions {
+        before = write(partition);
+    }
     let mut rewrites = 0;
     for _ in 0..5000 {
         let size_bytes = write(&partitions[0]);
@@ -666,7 +669,9 @@ fn the_scrub_resumes_after_a_restart() {
         scrubber.begin(partitions[..1].to_vec());
         while !scrubber.step(1).is_finished {}
     }
-    partitions.iter().for_each(|partition| partition.close().unwrap());
+    for partition in &partitions {
+        partition.close().unwrap();
+    }
     dir.close().unwrap();
     let dir = open_dir(&fs);
     let partitions = open(&dir);

@@ -27,7 +27,9 @@ fn write(dir: &LogDir, partition: &Partition, value: &[u8]) {
 fn journaled(fs: &SimFs, values: &[&[u8]]) -> (Arc<LogDir>, Arc<Partition>) {
     let dir = open_dir(fs);
     let partition = open(&dir, "t", synced());
-    values.iter().for_each(|value| write(&dir, &partition, value));
+    for value in values {
+        write(&dir, &partition, value);
+    }
     (dir, partition)
 }
 
@@ -267,7 +269,7 @@ fn a_journal_that_is_not_intact_is_reported() {
         ("is missing", |fs, _| put(fs, CURRENT, b"")),
         ("corrupt label", |fs, _| fs.flip_bit(Path::new(CURRENT), 12, 0).unwrap()),
         ("corrupt at byte 512", |fs, _| {
-            fs.flip_bit(Path::new(CURRENT), 540, 0).unwrap()
+            fs.flip_bit(Path::new(CURRENT), 540, 0).unwrap();
         }),
         ("does not have generation 2", |fs, older| put(fs, CURRENT, older)),
         ("state is missing", |fs, _| put(fs, "/log/.journal-state", b"")),
@@ -401,7 +403,9 @@ fn run(fs: &SimFs, promises: &mut BTreeMap<usize, Promise>) -> Result<()> {
     if !fs.is_down() {
         let crash_at = fs.scheduled_crash();
         fs.restart(Crash::ProcessDies);
-        crash_at.into_iter().for_each(|at| fs.crash_after(at));
+        if let Some(at) = crash_at {
+            fs.crash_after(at);
+        }
         load = Workload::open(fs)?;
     }
     load.produce(fs, promises, 3)?;

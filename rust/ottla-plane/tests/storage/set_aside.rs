@@ -71,7 +71,7 @@ fn a_truncation_sets_exactly_its_records_aside() {
         let fs = SimFs::new(1);
         let dir = open_dir(&fs);
         truncate(&former_leader(&dir), offset).unwrap();
-        assert_eq!(kept_offsets(&fs, &dir), Vec::from_iter(offset..END_OFFSET));
+        assert_eq!(kept_offsets(&fs, &dir), (offset..END_OFFSET).collect::<Vec<_>>());
         let files = dir.list_set_aside().unwrap();
         let is_committed = files.iter().any(|(file, ..)| file.is_committed);
         assert_eq!(is_committed, offset < END_OFFSET - 2, "truncated to {offset}");
