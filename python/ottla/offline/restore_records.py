@@ -15,6 +15,7 @@ from typing import Final, TypeAlias
 import trio
 from msgspec.structs import replace
 
+from ottla._common.files import sync_path
 from ottla._native import RemoteChunk, decode_batches
 from ottla._objects.store import Listed, ObjectMissing
 from ottla.broker.clock import wall_ms
@@ -26,7 +27,7 @@ from ottla.broker.remote.folder import Folder
 from ottla.broker.remote.janitor import HISTORY_MS
 from ottla.broker.remote.past import PRECISION_MS, SavedArrivals
 from ottla.broker.remote.wal_reader import READS_MAX, Claim, read_object
-from ottla.broker.storage.data_dirs import kafka_uuid, sync_directory
+from ottla.broker.storage.data_dirs import kafka_uuid
 from ottla.offline.bucket import StoredPartition
 
 At: TypeAlias = tuple[uuid.UUID, int]
@@ -267,7 +268,7 @@ class LocalLog:
         """Finish a log whose next record gets this offset."""
         if self._segment is None and end_offset:
             append_file(self._path / f"{end_offset:020}.log", b"")
-        sync_directory(self._path)
+        sync_path(self._path)
 
 
 def append_file(path: Path, content: bytes) -> None:

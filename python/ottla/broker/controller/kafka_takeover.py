@@ -17,6 +17,7 @@ from typing import Final
 
 from msgspec import Struct
 
+from ottla._common.files import sync_path
 from ottla._common.topics import METADATA_PARTITION
 from ottla._native import Quorum
 from ottla.broker.config import BrokerConfig, InvalidConfig
@@ -26,7 +27,7 @@ from ottla.broker.metadata import last_registration
 from ottla.broker.metadata.core.delta import InconsistentMetadata, MetadataDelta
 from ottla.broker.metadata.core.records import MalformedRecord, decode_record, encode_record
 from ottla.broker.observability.event_log import EventLog
-from ottla.broker.storage.data_dirs import InvalidDataDirectory, known_identity, sync_directory
+from ottla.broker.storage.data_dirs import InvalidDataDirectory, known_identity
 from ottla.broker.threads import in_thread
 
 log = EventLog("takeover")
@@ -93,7 +94,7 @@ def remove_kafka_marker(metadata_dir: str) -> None:
     marker = Path(metadata_dir, METADATA_PARTITION, KAFKA_MARKER)
     if marker.exists():
         marker.unlink()
-        sync_directory(marker.parent)
+        sync_path(marker.parent)
 
 
 def inspect_directories(
@@ -165,9 +166,9 @@ def _back_up(directory: Path) -> None:
             shutil.copyfileobj(original, copy)
             copy.flush()
             os.fsync(copy.fileno())
-    sync_directory(unfinished)
+    sync_path(unfinished)
     unfinished.rename(directory / BACKUP)
-    sync_directory(directory)
+    sync_path(directory)
 
 
 def _static_voters(directory: Path) -> list[int]:

@@ -17,6 +17,7 @@ from typing import IO, Final
 from msgspec import Struct
 from msgspec.structs import replace
 
+from ottla._common.files import sync_path
 from ottla._common.platform import lock_file
 from ottla._common.topics import METADATA_PARTITION
 from ottla._config.properties import format_properties, parse_properties
@@ -373,13 +374,4 @@ def _replace(path: Path, text: str) -> None:
         file.flush()
         os.fsync(file.fileno())
     temporary.replace(path)
-    sync_directory(path.parent)
-
-
-def sync_directory(path: Path) -> None:
-    """Sync a directory to make its entries durable. Blocking. May raise `OSError`."""
-    directory = os.open(path, os.O_RDONLY)
-    try:
-        os.fsync(directory)
-    finally:
-        os.close(directory)
+    sync_path(path.parent)

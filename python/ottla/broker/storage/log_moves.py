@@ -18,11 +18,11 @@ from typing import Final
 import trio
 from msgspec import Struct
 
+from ottla._common.files import sync_path
 from ottla._native import DataPlane, LogMove
 from ottla.broker.clock import now_ms, wall_ms
 from ottla.broker.config import BrokerConfig
 from ottla.broker.observability.event_log import EventLog
-from ottla.broker.storage.data_dirs import sync_directory
 from ottla.broker.threads import in_thread
 from ottla.errors import ErrorCode, KafkaError
 
@@ -80,7 +80,7 @@ class LogMoves:
                     self.futures[at] = self._future(*at, log_dir)
                 else:
                     marker.unlink()
-                    sync_directory(marker.parent)
+                    sync_path(marker.parent)
             for left in path.glob("*-future"):
                 found = _FUTURE.fullmatch(left.name)
                 at = (found["topic"], int(found["index"])) if found else ("", 0)
