@@ -57,6 +57,7 @@ def _scrub_families(scrub: ScrubProgress) -> Iterator[Family]:
     total = Family("ottla_scrub_size_bytes", "gauge", "Bytes that the current pass covers.")
     passes = Family("ottla_scrub_passes_total", "counter", "Passes over all closed segments since startup.")
     yield from (verified.add(scrub.verified_bytes), total.add(scrub.total_bytes), passes.add(scrub.passes))
+    last = Family("ottla_scrub_last_pass_seconds", "gauge", "Unix time at which the last pass ended.")
     if scrub.last_pass_ms >= 0:
-        last = Family("ottla_scrub_last_pass_seconds", "gauge", "Unix time at which the last pass ended.")
-        yield last.add(scrub.last_pass_ms / 1000)
+        last.add(scrub.last_pass_ms / 1000)
+    yield last
