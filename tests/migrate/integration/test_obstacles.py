@@ -237,7 +237,9 @@ def test_verify_names_the_first_difference_in_what_both_retain(run: Any, tmp_pat
         with next(tmp_path.glob("**/changed-0/*.log")).open("r+b") as file:
             for record in old.records("changed"):
                 value = b"x" if record.offset in (1, 3) else record.value
-                file.write(build_batch([(None, value, record.timestamp_ms, ())], base_offset=record.offset))
+                # With another leader epoch than the log's, the scrub would report the batch as corrupt.
+                forged = (None, value, record.timestamp_ms, ())
+                file.write(build_batch([forged], base_offset=record.offset, leader_epoch=0))
         for start, offset in ((0, 1), (2, 3)):
             old.admin.topics.delete_records({at: start})
             ran = run(old, new, "--verify", status=1)
