@@ -37,6 +37,13 @@ COUNTRIES: Final = ("CZ", "DE", "FR", "JP", "US")
 PATIENCE_S: Final = 300
 PROGRAMS: Final = "programs"
 """The directory that holds the programs' files, among them the state of Streams and the table."""
+NO_DIFFERENCES: Final = (0, ())
+
+
+def _differences(found: Mapping[str, Decimal], expected: Mapping[str, Decimal]) -> tuple[int, tuple[object, ...]]:
+    """Return the number of entries that only one side has, and some of them."""
+    entries = sorted(found.items() ^ expected.items())
+    return len(entries), tuple(entries[:9])
 
 
 def database_variables(database: PostgreSql) -> dict[str, str]:
@@ -205,20 +212,30 @@ class Shop:
         checks: dict[str, tuple[Callable[[], object], object]] = {
             "PostgreSQL": (lambda: dict(self.sql(stored)), revenue),
             "receipts": (lambda: self.sql(unsent), [(0,)]),
-            "captured orders": (lambda: sorted(self._query(orders).items() ^ amounts.items())[:9], []),
-            "sales": (lambda: sorted(self._query(sold).items() ^ amounts.items())[:9], []),
+            "captured orders": (lambda: _differences(self._query(orders), amounts), NO_DIFFERENCES),
+            "sales": (lambda: _differences(self._query(sold), amounts), NO_DIFFERENCES),
             "the table": (lambda: len(self._table().items() ^ sales.items()), 0),
             "Streams": (lambda: self._query(f"select _key, amount from revenue {latest}"), revenue),
             "SQL": (lambda: self._query(captured), revenue),
         }
         for name, (read, expected) in checks.items():
-            wait_until(
-                lambda read=read, expected=expected: self.supervise() or read() == expected,
-                lambda name=name, read=read, expected=expected: f"{name}: {read()} != {expected}{self.logs()}",
-                timeout_s=PATIENCE_S + len(sales) / 200,
-                pause_s=2 + len(sales) / 20_000,
-            )
+            self._wait_for(name, read, expected, orders=len(sales))
         return revenue
+
+    def _wait_for(self, name: str, read: Callable[[], object], expected: object, *, orders: int) -> None:
+        """Wait for as long as the result keeps changing, so that a backlog on a slow host does not look like a loss."""
+        patience_s = PATIENCE_S + orders / 200
+        started_s = changed_s = time.monotonic()
+        found = read()
+        while found != expected:
+            now_s, problem = time.monotonic(), f"{name}: {found} != {expected}"
+            assert now_s - changed_s < patience_s, f"no progress in {patience_s:.0f} s: {problem}{self.logs()}"
+            assert now_s - started_s < 5 * patience_s, f"still changing: {problem}{self.logs()}"
+            time.sleep(2 + orders / 20_000)
+            self.supervise()
+            before, found = found, read()
+            if found != before:
+                changed_s = time.monotonic()
 
 
 class Traffic:
