@@ -17,6 +17,7 @@ from ottla._schemas.logical import JSON_NAME
 from ottla._schemas.registry.framing import SchemaId, split_id, taking_ids, with_id
 from ottla._schemas.registry.history import is_reused
 from ottla._schemas.registry.lookup import CACHED_MAX, Schemas
+from ottla._schemas.registry.pending import retry_in_outage
 
 F = TypeVar("F")
 Writer = Callable[[Codec, bytes], Write]
@@ -84,7 +85,9 @@ class Serializer:
     def schema_id(self, subject: str) -> int:
         """Return the id with which it writes to a subject. Blocking and uncached."""
         schemas = self.schemas
-        return self._register(subject) if self._register else schemas.run(schemas.registry().latest_id(subject))
+        if self._register is not None:
+            return retry_in_outage(partial(self._register, subject))
+        return retry_in_outage(lambda: schemas.run(schemas.registry().latest_id(subject)))
 
 
 Functions = tuple[Serializer, Callable[[bytes], Any]]

@@ -99,7 +99,7 @@ class _StoredKeys:
             own_id = self._serializer.schema_id(self._subject)
         except ValueError as error:
             raise KeyIdentityError(f"the schema of the keys cannot be used in {self._subject}: {error}") from None
-        for schema_id in schemas.run(schemas.registry().version_ids(self._subject)):
+        for schema_id in schemas.version_ids(self._subject):
             codec = schemas.codec(schema_id)
             change = key_change(shape_of(usable[-1][1].type), shape_of(codec.type)) if usable else None
             if schema_id == own_id:

@@ -12,7 +12,7 @@ import re
 import sys
 import threading
 from collections.abc import Callable, Hashable, Mapping
-from concurrent.futures import Future, wait
+from concurrent.futures import Future
 from contextlib import suppress
 from functools import partial
 from time import monotonic
@@ -23,7 +23,14 @@ from ottla._schemas.registry.client import run
 from ottla._schemas.registry.core import Operation, Registry, RequestRejected
 from ottla._schemas.registry.framing import SchemaId, is_framed, split_id, with_id
 from ottla._schemas.registry.history import Histories, Numbers
-from ottla._schemas.registry.pending import DEFERS, LOOKUP_TIMEOUT_S, RegistryUnavailable, SchemaPending
+from ottla._schemas.registry.pending import (
+    DEFERS,
+    LOOKUP_TIMEOUT_S,
+    RegistryDown,
+    RegistryUnavailable,
+    SchemaPending,
+    retry_in_outage,
+)
 from ottla._schemas.values import to_text
 
 if TYPE_CHECKING:
@@ -101,8 +108,10 @@ class Schemas:
         """Run an operation of `registry()`. Blocking."""
         try:
             return run(operation, self._credentials)
+        except RequestRejected as error:
+            raise RegistryUnavailable(str(error)) from error
         except ConnectionError as error:
-            raise RegistryUnavailable(str(error)) from (error if isinstance(error, RequestRejected) else None)
+            raise RegistryDown(str(error)) from None
         except (KeyError, TypeError) as error:
             raise RegistryUnavailable(f"the schema registry's response is malformed: {error!r}") from None
 
@@ -169,9 +178,13 @@ class Schemas:
     def latest_id(self, subject: str) -> int | None:
         """Return the id of a subject's latest schema, or None if there is no such subject. Blocking and uncached."""
         try:
-            return self.run(self.registry().latest_id(subject))
+            return retry_in_outage(lambda: self.run(self.registry().latest_id(subject)))
         except ValueError:
             return None
+
+    def version_ids(self, subject: str) -> list[int]:
+        """Return the ids of a subject's versions, oldest first. Blocking and uncached."""
+        return retry_in_outage(lambda: self.run(self.registry().version_ids(subject)))
 
     def write_text(self, schema_id: int, text: bytes) -> bytes:
         """Encode JSON with a schema, in Confluent's wire format."""
@@ -194,8 +207,7 @@ class Schemas:
         if not self._has_warned and _is_on_event_loop():
             self._has_warned = True
             log.warning("A serde blocks the event loop to query the registry: use serialize_async or deserialize_async")
-        wait([future := pending.start()], LOOKUP_TIMEOUT_S)
-        loaded: T = pending.result(future)
+        loaded: T = retry_in_outage(pending.wait)
         return loaded
 
     def _start(self, key: Hashable, load: Callable[[], Any]) -> Future[Any]:

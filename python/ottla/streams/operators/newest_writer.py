@@ -43,7 +43,7 @@ class NewestWriter(Node):
         serde: Any = self._serde
         schemas = serializer.schemas if (serializer := registry_of(serde)) else serde.schemas()  # `CapturedKeys`
         with suppress(ValueError):  # several versions, or too many
-            (only,) = schemas.run(schemas.registry().version_ids(subject_for(self._topic, is_key=True)))
+            (only,) = schemas.version_ids(subject_for(self._topic, is_key=True))
             return int(only)
         return None
 

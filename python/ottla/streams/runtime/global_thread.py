@@ -14,6 +14,7 @@ from ottla.streams.errors import StreamsError
 from ottla.streams.runtime.bridge import Bridge
 from ottla.streams.runtime.client import ThreadClient
 from ottla.streams.runtime.environment import Environment
+from ottla.streams.runtime.registry_outage import wait_in_registry_outages
 from ottla.streams.runtime.stream_task import wall_ms
 from ottla.streams.stores.memory import MemoryEngines, MemoryKeyValues
 
@@ -82,6 +83,7 @@ class GlobalThread:
         self._thread.join(timeout_s)
 
     def _main(self) -> None:
+        wait_in_registry_outages(self._thread.name, lambda: self._is_stopping)
         bridge = Bridge()
         try:
             with bridge.enter(self._client):

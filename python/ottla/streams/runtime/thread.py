@@ -31,6 +31,7 @@ from ottla.streams.runtime.environment import Environment
 from ottla.streams.runtime.group import ClassicGroup, Group
 from ottla.streams.runtime.layout import TaskId
 from ottla.streams.runtime.producer import StreamsProducer
+from ottla.streams.runtime.registry_outage import wait_in_registry_outages
 from ottla.streams.runtime.stream_task import IDLE_CHECKPOINT_MS, StreamTask, wall_ms
 from ottla.streams.runtime.streams_group import StreamsGroup
 from ottla.streams.runtime.task_manager import TaskManager
@@ -193,6 +194,7 @@ class StreamThread:
     # ---- the thread ----
 
     def _main(self) -> None:
+        wait_in_registry_outages(self.name, lambda: self.is_stopping)
         try:
             dead_letters = self._environment.config.dead_letter_topic
             self._producer = StreamsProducer(
