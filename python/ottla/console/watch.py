@@ -8,7 +8,7 @@ from __future__ import annotations
 import math
 import time
 from collections import Counter
-from collections.abc import Collection, Iterable
+from collections.abc import Awaitable, Callable, Collection, Iterable
 from contextlib import suppress
 from itertools import islice
 from typing import Any, Final
@@ -37,6 +37,8 @@ REQUEST_TIMEOUT_MS: Final = 5_000
 QUEUE_TIMEOUT_MS: Final = 4_000
 NO_CONTROLLER_S: Final = 0.3
 """Without a controller, the time for reading what the remaining brokers know."""
+LOG_DIRS_S: Final = 2.0
+"""Without a controller, the time for describing the log directories of the brokers that respond."""
 GROUP_TOPICS: Final = (CONSUMER_OFFSETS, SHARE_GROUP_STATE)
 COORDINATOR_TOPICS: Final = {"transactions": (TRANSACTION_STATE,), "groups": GROUP_TOPICS}
 """By step, the topics from which its coordinators load their state."""
@@ -131,10 +133,11 @@ class Watcher:
             gaps["the quorum"] = str(found.error)
         # Requests to a dead broker are retried until it is fenced, which needs a controller.
         limit_s = REQUEST_TIMEOUT_MS / 1000 if snapshot.unresponsive else math.inf
+        # This step needs no leader and no controller, so it has a separate limit. It finds the damaged replicas.
+        log_dirs_s = LOG_DIRS_S if snapshot.no_controller else limit_s
+        gaps |= await self._run_step("log directories", self._poll_log_dirs, anyio.current_time() + log_dirs_s)
         deadline_s = anyio.current_time() + NO_CONTROLLER_S if snapshot.no_controller else math.inf
         for name, step in (
-            # This step needs no leader and no controller, so it comes before those that may use up the time.
-            ("log directories", self._poll_log_dirs),
             ("offsets", self._poll_offsets),
             ("read-only topics", self._poll_mirrors),
             ("reassignments", self._poll_reassignments),
@@ -142,22 +145,28 @@ class Watcher:
             ("queues", self._poll_queues),
             ("groups", self._poll_groups),
         ):
-            if name in self.skipped:
-                continue
-            gaps[name] = "no response in time"
             is_corrupt = any(lacks_copy(snapshot, topic) for topic in COORDINATOR_TOPICS.get(name, ()))
             step_s = CORRUPT_COORDINATOR_S if is_corrupt else limit_s
-            with anyio.CancelScope(deadline=min(deadline_s, anyio.current_time() + step_s)):
-                try:
-                    await step()
-                    del gaps[name]
-                except KafkaError as error:
-                    gaps[name] = str(error)
-                    if error.retriable:
-                        await self._network.refresh(())  # raises if the whole cluster is down, which ends this poll
+            gaps |= await self._run_step(name, step, min(deadline_s, anyio.current_time() + step_s))
         snapshot.gaps, snapshot.findings = gaps, health.of_cluster(snapshot, now_ms())
         snapshot.seen_ms = now_ms()
         self._rounds += 1
+
+    async def _run_step(self, name: str, step: Callable[[], Awaitable[None]], deadline_s: float) -> dict[str, str]:
+        """Run a step unless it is skipped. Return its entry for `snapshot.gaps`, if it has failed."""
+        if name in self.skipped:
+            return {}
+        problem = "no response in time"
+        with anyio.CancelScope(deadline=deadline_s):
+            try:
+                await step()
+            except KafkaError as error:
+                problem = str(error)
+                if error.retriable:
+                    await self._network.refresh(())  # raises if the whole cluster is down, which ends this poll
+            else:
+                return {}
+        return {name: problem}
 
     async def poll_metadata(self) -> None:
         """Refresh brokers, topics and replicas, or raise `KafkaError`."""
