@@ -8,6 +8,8 @@ from random import Random
 from typing import Final
 
 BLOCK_BYTES: Final = 512
+WITHOUT_SCRUB: Final = {"ottla.scrub.bytes.per.second": "0"}
+"""For a test that must find its damage first. The scrub reloads a damaged log, and requests fail briefly."""
 
 
 class Corruption(enum.Enum):

@@ -17,6 +17,7 @@ from ottla.client.sync import Producer
 from ottla.migrate import requests
 from ottla.testing.embedded import EmbeddedBroker
 from tests.kit.buckets import listed, numbered, produce
+from tests.kit.corruption import WITHOUT_SCRUB
 from tests.kit.migration import following, log_end, stored
 from tests.kit.operating import OTTLA
 from tests.kit.waiting import wait_until
@@ -230,16 +231,14 @@ def test_a_compacted_topic_needs_a_new_copy_only_if_it_has_missed_a_tombstone(
 
 
 def test_verify_names_the_first_difference_in_what_both_retain(run: Any, tmp_path: Path) -> None:
-    with embedded() as old, embedded(tmp_path) as new:
+    with embedded() as old, embedded(tmp_path, settings=WITHOUT_SCRUB) as new:
         at = TopicPartition(old.create_topic("changed"), 0)
         write_each(old, "changed", *[(None, b"%d" % number) for number in range(5)])
         run(old, new)
         with next(tmp_path.glob("**/changed-0/*.log")).open("r+b") as file:
             for record in old.records("changed"):
                 value = b"x" if record.offset in (1, 3) else record.value
-                # With another leader epoch than the log's, the scrub would report the batch as corrupt.
-                forged = (None, value, record.timestamp_ms, ())
-                file.write(build_batch([forged], base_offset=record.offset, leader_epoch=0))
+                file.write(build_batch([(None, value, record.timestamp_ms, ())], base_offset=record.offset))
         for start, offset in ((0, 1), (2, 3)):
             old.admin.topics.delete_records({at: start})
             ran = run(old, new, "--verify", status=1)

@@ -15,6 +15,7 @@ from ottla.errors import ErrorCode
 from ottla.offline.check import Summary, check_directory
 from ottla.offline.finding import Severity
 from ottla.testing.broker import BrokerFailed, BrokerProcess
+from tests.kit.corruption import WITHOUT_SCRUB
 from tests.kit.waiting import wait_until
 from tests.kit.wire import Wire
 
@@ -81,7 +82,7 @@ def test_lost_records_are_reported_and_the_others_are_served(
 ) -> None:
     spoil(data_dir)
     assert findings(data_dir)
-    with BrokerProcess(data_dir, settings=SETTINGS) as broker, Wire(broker.port) as wire:
+    with BrokerProcess(data_dir, settings=SETTINGS | WITHOUT_SCRUB) as broker, Wire(broker.port) as wire:
         assert read_all(wire) == [None if offset in lost else value for offset, value in enumerate(VALUES)]
         assert wire.produce("topic", b"next").base_offset == len(VALUES)
         reported = f"records_corrupt topic=topic partition=0 offsets={lost[0]}-{lost[-1]} "

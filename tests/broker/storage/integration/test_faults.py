@@ -25,6 +25,7 @@ from ottla._protocol.messages.offset_commit import (
 from ottla._protocol.versions import ApiKey
 from ottla.errors import ErrorCode
 from ottla.testing.broker import BrokerFailed, BrokerProcess
+from tests.kit.corruption import WITHOUT_SCRUB
 from tests.kit.innocent import Repeating
 from tests.kit.operating import OTTLA
 from tests.kit.waiting import wait_until
@@ -280,7 +281,7 @@ def test_rebuildable_files_are_rebuilt(whole: Path, tmp_path: Path, spoil: Calla
     data_dir = tmp_path / "data"
     shutil.copytree(whole, data_dir)
     spoil(data_dir)
-    settings = {"log.segment.bytes": str(SEGMENT_BYTES)}
+    settings = {"log.segment.bytes": str(SEGMENT_BYTES)} | WITHOUT_SCRUB
     with BrokerProcess(data_dir, settings=settings) as broker, Wire(broker.port) as wire:
         assert wire.values("topic") == VALUES
         assert wire.produce("topic", b"next").base_offset == len(VALUES)
