@@ -14,6 +14,7 @@ from ottla._protocol.messages import add_raft_voter, describe_quorum
 from ottla._protocol.messages import alter_partition_reassignments as reassignments
 from ottla._protocol.messages import incremental_alter_configs as configs
 from ottla._protocol.messages.delete_topics import DeleteTopicsRequest
+from ottla._protocol.messages.describe_topic_partitions import DescribeTopicPartitionsRequest
 from ottla._protocol.messages.elect_leaders import ElectLeadersRequest, TopicPartitions
 from ottla._protocol.messages.remove_raft_voter import RemoveRaftVoterRequest
 from ottla._protocol.versions import ApiKey
@@ -83,6 +84,7 @@ def replace_disk(world: World, node: Node, _: float) -> None:
     if node.settings["process.roles"] == "broker" and world.may_lose_data(node):
         node.kill()
         node.replace_disk()
+        node.has_lost_disk = True
 
 
 def stop(world: World, node: Node, _: float) -> None:
@@ -179,6 +181,21 @@ async def elect_uncleanly(client: Client, at: At) -> None:
     wanted = (TopicPartitions(topic=at[0], partitions=(at[1],)),)
     request = ElectLeadersRequest(election_type=1, topic_partitions=wanted, timeout_ms=1_500)
     await client.request(None, ApiKey.ELECT_LEADERS, 2, request)
+
+
+async def elect_without_lost_last_leaders(client: Client) -> None:
+    """End the one wait that needs an operator: all replicas have crashed, and the last leader's disk is gone.
+
+    The other replicas have every committed record between them, so the checks still allow no loss.
+    """
+    described = await client.request(None, ApiKey.DESCRIBE_TOPIC_PARTITIONS, 0, DescribeTopicPartitionsRequest())
+    for topic in described.topics:
+        for partition in topic.partitions:
+            has_eligible = partition.isr_nodes or partition.eligible_leader_replicas
+            is_last_leader_lost = set(partition.last_known_elr or ()) & set(partition.offline_replicas)
+            if is_last_leader_lost and not has_eligible:
+                client.world.trace("unclean election", topic.name, partition.partition_index)
+                await elect_uncleanly(client, (topic.name, partition.partition_index))
 
 
 async def make_a_topic_again(client: Client) -> None:

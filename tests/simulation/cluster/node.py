@@ -42,6 +42,7 @@ class Node:
         self.log_dirs = settings["log.dirs"].split(",")
         """All log directories, which share one disk. The settings omit one that is unplugged."""
         self.replace_disk()
+        self.has_lost_disk = False
         self.is_held = False
         """If set, the node is not restarted."""
         self.disk_busy_until_s = 0.0

@@ -24,7 +24,14 @@ from tests.simulation.cluster.checks import PASSING_TOPIC, Checks
 from tests.simulation.cluster.clients import PARTITIONS, At, Client
 from tests.simulation.cluster.conditions import COMPACTS, CONDITIONS, UNDRAWN_CONDITIONS
 from tests.simulation.cluster.disk_conditions import DISK_CONDITIONS
-from tests.simulation.cluster.faults import DISK_FAULTS, FAULTS, OPERATIONS, RARE_FAULTS, elect_uncleanly
+from tests.simulation.cluster.faults import (
+    DISK_FAULTS,
+    FAULTS,
+    OPERATIONS,
+    RARE_FAULTS,
+    elect_uncleanly,
+    elect_without_lost_last_leaders,
+)
 from tests.simulation.cluster.loop import PROCESS, Loop
 from tests.simulation.cluster.network import CONTROLLER_PORT, Network
 from tests.simulation.cluster.node import Node, replace_the_machine
@@ -39,6 +46,8 @@ LOADS: Final = ("transactional", "copied", "taken")
 CONDITION_SHARE: Final = 0.2
 RARE_FAULT_SHARE: Final = 0.06
 HEALING_S: Final = 60.0
+OPERATOR_S: Final = 25.0
+"""After this much of the healing, an operator ends the waits for a disk that was replaced."""
 BOTH: Final = "broker,controller"
 SEPARATE_CONTROLLER: Final = "controller", "broker", "broker", "broker"
 SHAPES: Final = (
@@ -297,7 +306,12 @@ class World(logging.Handler):
             await trio.sleep(random.choice((0, 0.01, 0.1, 0.5, 1, 2, 3)))
         self.trace("healing")
         self.network.is_calm, self.is_writing = True, False
+        self.loop.after(OPERATOR_S, self._call_operator)
         self.loop.after(HEALING_S, lambda: self.checks.expect(False, self._stalled("after healing")))
+
+    def _call_operator(self) -> None:
+        if any(node.has_lost_disk for node in self.nodes):
+            self.nursery.start_soon(Client(self, "operator").run, elect_without_lost_last_leaders)
 
     def _stalled(self, when: str) -> str:
         return f"no progress {when}" + (f": {self.checks.unrepaired}" if self.checks.unrepaired else "")
